@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.broker import holes
+from openmessaging.broker import backlog, books, holes
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import DeleteGroup, DeleteQueue, Entry, Retry, Seek, Throttle, Trim
+from openmessaging.broker.entry import DeleteGroup, DeleteQueue, Entry, Retry, Seek, Throttle, Trim, needs_newest_format
 from openmessaging.broker.group import Cursor, Group
 from openmessaging.broker.jobs import purging
 from openmessaging.broker.jobs.queues import purge_tables
@@ -28,7 +28,8 @@ from openmessaging.broker.timers import delays, schedules
 from openmessaging.filters import compile_condition
 from openmessaging.model.driver.schedule import ScheduleInfo, ScheduleSpec
 from openmessaging.model.errors import Code, OMSUnsupportException, bad_argument
-from openmessaging.model.spi import DelayedInfo, GroupInfo, QueueInfo, SubscriptionSpec
+from openmessaging.model.spi import Backlog, DelayedInfo, GroupInfo, NamespaceInfo, QueueInfo, SubscriptionSpec
+from openmessaging.storage.index import IndexDamaged
 
 _READ_POSITION = re.compile(r"read:([0-9]{1,9}):([0-9]{1,18}):(.+)")
 """The partition, offset and history of a reader of pages."""
@@ -45,6 +46,8 @@ class Admin(RouteAdmin):
     """Returns the nodes of a cluster that run an earlier release."""
     nodes_without_limits: Callable[[], Sequence[str]] = tuple
     """Returns the nodes of a cluster that could not read the limits of tasks."""
+    nodes_without_backlog_limits: Callable[[], Sequence[str]] = tuple
+    """Returns the nodes of a cluster that could not read a limit on a backlog."""
 
     # ---- namespaces and queues -----------------------------------------------------------------------------------
 
@@ -59,6 +62,39 @@ class Admin(RouteAdmin):
         """
         self.runner.change(lambda engine, now_ms: engine.decide_delete_namespace(now_ms, name))
 
+    def update_namespace(self, name: str, config: dict[str, Any]) -> None:
+        """Change a namespace's settings. Raises as `Engine.decide_update_namespace`."""
+        self._change_settings(lambda engine, now_ms: engine.decide_update_namespace(now_ms, name, config))
+
+    def describe_namespace(self, name: str) -> NamespaceInfo:
+        """Describe a namespace. Raises `Code.NAMESPACE_NOT_FOUND` if it is missing."""
+        extents: list[backlog.Extent] = []
+        for queue_name in self.list_queues(name):
+            with self.runner.lock:  # one queue at a time, to keep other callers running
+                queue = self.runner.engine.queues.get(queue_name)
+                if queue is not None and backlog.counts_for_namespace(queue):
+                    extents += backlog.extents_of(queue)
+
+        def look(engine: Engine) -> tuple[dict[str, Any], int]:
+            engine.check_namespace(name)
+            return dict(engine.namespaces[name]), backlog.refused_by(engine, name)
+
+        config, refused = self.runner.read(look)
+        return NamespaceInfo(name, config, self._backlog(extents, refused))
+
+    def _change_settings(self, decide: Callable[[Engine, int], Entry | None]) -> None:
+        """Apply a change of settings, unless it sets a limit that a node of the cluster could not read."""
+        outdated = self.nodes_without_backlog_limits()
+
+        def readable_by_all(engine: Engine, now_ms: int) -> Entry | None:
+            entry = decide(engine, now_ms)
+            if outdated and entry is not None and any(map(needs_newest_format, entry.operations)):
+                reason = f"a limit on the backlog would stop the nodes of an earlier release: {', '.join(outdated)}"
+                raise OMSUnsupportException(Code.BAD_REQUEST, reason, next_step="Upgrade them first")
+            return entry
+
+        self.runner.change(readable_by_all)
+
     def list_namespaces(self) -> list[str]:
         """Names, sorted."""
         return self.runner.read(lambda engine: sorted(engine.namespaces))
@@ -68,13 +104,13 @@ class Admin(RouteAdmin):
 
         Raises `Code.DESTINATION_ALREADY_EXISTS` if it exists, `Code.NAMESPACE_NOT_FOUND` if its namespace is missing.
         """
-        self.runner.change(lambda engine, now_ms: engine.decide_create_queue(now_ms, name, partitions, config))
+        self._change_settings(lambda engine, now_ms: engine.decide_create_queue(now_ms, name, partitions, config))
 
     def update_queue(self, name: str, config: dict[str, Any]) -> None:
         """Change a queue's settings. Raises as `Engine.decide_update_queue`."""
         if config.get("filter"):
             compile_condition(config["filter"])  # outside the lock: it may import the parser
-        self.runner.change(lambda engine, now_ms: engine.decide_update_queue(now_ms, name, config))
+        self._change_settings(lambda engine, now_ms: engine.decide_update_queue(now_ms, name, config))
 
     def delete_queue(self, name: str) -> None:
         """Delete a queue. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
@@ -84,7 +120,7 @@ class Admin(RouteAdmin):
 
         def decide(engine: Engine, now_ms: int) -> Entry:
             queue = engine.queue(name)
-            partitions[:] = [partition.id for partition in (*queue.partitions, *queue.delayed_partitions.values())]
+            partitions[:] = [partition.id for partition in queue.all_partitions()]
             trims[:] = purge_tables(engine, name)
             return Entry(now_ms, (*trims, *engine.decide_delete_queue(now_ms, name).operations))
 
@@ -118,7 +154,7 @@ class Admin(RouteAdmin):
 
         # Only durable messages can be trimmed. That has spared any that was being moved, such as one that had just
         # fallen due. It is durable now.
-        whole = [Trim(trim.partition_id, ends[trim.partition_id]) for trim in trims]
+        whole = [Trim(trim.partition_id, ends[trim.partition_id], trim.reason) for trim in trims]
         if whole != trims:
             self.runner.change(lambda _, now_ms: Entry(now_ms, whole))
 
@@ -165,7 +201,7 @@ class Admin(RouteAdmin):
 
     def describe_queue(self, name: str) -> QueueInfo:
         """Describe a queue. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
-        return self.runner.read(lambda engine: describe_queue(engine.queue(name)))
+        return self.runner.read(lambda engine: self._describe_locked(engine.queue(name)))()
 
     def describe_queues(self, namespace: str) -> list[QueueInfo]:
         """All queues of a namespace, by name. Raises `Code.NAMESPACE_NOT_FOUND` when it is missing."""
@@ -173,10 +209,34 @@ class Admin(RouteAdmin):
         for name in self.list_queues(namespace):
             with self.runner.lock:  # one queue at a time, to keep other callers running
                 queue = self.runner.engine.queues.get(name)
-                if queue is not None:
-                    found.append(describe_queue(queue))
+                if queue is None:
+                    continue
+                finish = self._describe_locked(queue)
+            found.append(finish())
         self.runner.confirm_leadership()
         return found
+
+    def _describe_locked(self, queue: Queue) -> Callable[[], QueueInfo]:
+        """Describe a queue. Call the result without the lock, since it reads the index for the size of the backlog."""
+        info = describe_queue(queue)
+        extents = backlog.extents_of(queue)
+        refused = backlog.refused_by(self.runner.engine, queue.name)
+        return lambda: msgspec.structs.replace(info, backlog=self._backlog(extents, refused))
+
+    def _backlog(self, extents: Sequence[backlog.Extent], refused: int) -> Backlog:
+        messages = sum(extent.messages for extent in extents)
+        size_bytes = sum(extent.size_bytes(self._size) for extent in extents)
+        return Backlog(messages, size_bytes, refused)
+
+    def _size(self, partition_id: int, start: int, end: int) -> int:
+        runner = self.runner
+        try:
+            return runner.indexes.size(partition_id, start, end).bytes
+        except IndexDamaged:
+            with runner.lock:
+                if partition_id in runner.engine.partitions:
+                    runner.contents.repair(partition_id)
+            return runner.indexes.size(partition_id, start, end).bytes
 
     def totals(self) -> list[QueueTotals]:
         """Stored, settled and pending message counts per queue."""
@@ -357,9 +417,14 @@ class Admin(RouteAdmin):
             self._commit_read(queue, group, int(read[1]), int(read[2]), read[3])
             return
         offsets = self._offsets(queue, to) if isinstance(to, str) else to
-        self._change_ending_leases(
-            lambda engine, now_ms: engine.decide_seek(now_ms, engine.group(queue, group), offsets)
-        )
+
+        def decide(engine: Engine, now_ms: int) -> Entry:
+            found = engine.group(queue, group)
+            # Mirrors, windows and other readers without leases store their progress by moving a group to offsets.
+            is_progress = not isinstance(to, str) and found.is_bookmark()
+            return engine.decide_seek(now_ms, found, offsets, is_progress=is_progress)
+
+        self._change_ending_leases(decide)
 
     def _commit_read(self, queue: str, group: str, partition: int, offset: int, history: str) -> None:
         """Move a group to a reader's offset, if its history holds: the call may be repeated on a restored store."""
@@ -369,7 +434,7 @@ class Admin(RouteAdmin):
             found = engine.queue(queue)
             checked(history, store_id, found, partition, self.runner.contents)
             offsets = [offset if each.number == partition else None for each in found.partitions]
-            return engine.decide_seek(now_ms, engine.group(queue, group), offsets)
+            return engine.decide_seek(now_ms, engine.group(queue, group), offsets, is_progress=True)
 
         self.runner.change(decide)
 
@@ -426,7 +491,7 @@ def _emptied_cursors(engine: Engine, entry: Entry) -> Iterator[Cursor]:
 
 
 def describe_queue(queue: Queue) -> QueueInfo:
-    """Describe a queue, counting only durable messages."""
+    """Describe a queue without its backlog. Apart from `counts`, it includes only durable messages."""
     offsets = [(partition.start, partition.visible) for partition in queue.partitions]
     messages = sum(end - start for start, end in offsets) - sum(partition.holes for partition in queue.partitions)
     priority_partitions = [(partition.base, partition.priority) for partition in queue.partitions[queue.count :]]
@@ -447,6 +512,7 @@ def describe_queue(queue: Queue) -> QueueInfo:
             for each in queue.partitions
             if each.unstable_end > each.visible
         ],
+        books.queue_counts(queue),
     )
 
 
@@ -503,4 +569,5 @@ def describe_group(group: Group, contents: Contents) -> GroupInfo:
         group.expired,
         throttle.paused,
         throttle.rate_limit,
+        books.group_counts(group),
     )

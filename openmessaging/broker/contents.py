@@ -483,6 +483,27 @@ class StoredContents:
         """Return the time at which a message was stored."""
         return self.entry(partition_id, offset).timestamp_ms
 
+    def size(self, partition_id: int, start: int, end: int) -> int:
+        """Return the bytes of the batches that end after `start`, but not after `end`.
+
+        The first calls on a long index each add up a part of it, and meanwhile estimate from a single batch.
+        """
+        if start >= end:
+            return 0
+
+        try:
+            return self._size(partition_id, start, end)
+        except IndexDamaged:
+            self.repair(partition_id)
+            return self._size(partition_id, start, end)
+
+    def _size(self, partition_id: int, start: int, end: int) -> int:
+        if not self._indexes.add_up(partition_id):
+            return self._indexes.size(partition_id, start, end).bytes
+
+        sample = self._indexes.next(partition_id, start)
+        return 0 if sample is None else sample.size * (end - start) // sample.count
+
     def stored(self, partition_id: int, offset: int) -> bytes:
         """Return the batch that holds an offset, exactly as it is stored."""
         entry = self.entry(partition_id, offset)

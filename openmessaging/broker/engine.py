@@ -25,18 +25,19 @@ from typing import Any, Protocol
 
 import msgspec
 
+from openmessaging.broker import backlog, ranges, snapshot
 from openmessaging.broker import entry as ops
-from openmessaging.broker import ranges, snapshot
 from openmessaging.broker.atomic import transactions
 from openmessaging.broker.atomic.prepared import give_up_overdue
 from openmessaging.broker.atomic.transactions import Decision, Settled
+from openmessaging.broker.books import SETTLED
 from openmessaging.broker.draft import Draft, Limits, no_namespace, queue_named
 from openmessaging.broker.entry import AnyOperation, Entry, Expire, Extend, Lease, Placed, Retry, Select, Settle, Skip
 from openmessaging.broker.group import Cursor, Group, HeldLease, held_ranges
 from openmessaging.broker.jobs.queues import JobQueues
 from openmessaging.broker.kafka.transactions import time_out
 from openmessaging.broker.limits import claims
-from openmessaging.broker.queue import Queue
+from openmessaging.broker.queue import Partition, Queue, check_namespace_config
 from openmessaging.broker.queue import check_config as check_queue_config
 from openmessaging.broker.receiving import dead_letter, filter_scan, key_order, reserved, throttle
 from openmessaging.broker.receiving.filter_scan import FilterScan
@@ -45,12 +46,12 @@ from openmessaging.broker.state import Contents, State, merged
 from openmessaging.broker.timers import delays, expiry, schedules
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.filters import compile_condition
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.driver.ranges import group_out_of_range
 from openmessaging.model.driver.replay import Refused
 from openmessaging.model.driver.schedule import ScheduleSpec
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
 from openmessaging.model.jobs.records import NOTES
-from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.spi import GroupConfig, OutgoingBatch
 from openmessaging.model.timing import MAX_SECONDS, check_nack_delay
 from openmessaging.storage.timer_index import TimerIndex
@@ -137,42 +138,37 @@ class Engine(State):
                 copies.append((placed, position + start))
                 continue
             add(placed.partition_id, placed.base_offset, placed.count, position + start, size, placed.store_ms)
+            if self.gauges:
+                partition = self.partitions[placed.partition_id]
+                for gauge in partition.queue.gauges:
+                    gauge.add(partition, placed.count, size)
             if body is not None and isinstance(self.partitions[placed.partition_id], DelayedPartition):
                 delays.index_stored(self.timers, placed, body[start : start + size])
 
         return copies
+
+    def check_room(self, queue: str, messages: int, source: Queue | None = None) -> None:
+        """Refuse new work for a full queue: see `backlog.check_room`. Do not call it for what accepted work causes."""
+        if self.gauges:
+            backlog.check_room(self, self.contents, queue, messages, source)
 
     def decide_send(self, now_ms: int, batches: Sequence[OutgoingBatch]) -> Entry:
         """Give batches their places in one entry, and create their queues on first use.
 
         Raises:
             OMSDestinationException: The namespace does not exist, or the queue does not and `auto_create` is off.
-            OMSRuntimeException: There are too many queues (`Code.MAXIMUM_OF_QUEUES_REACHED`), or the partition does not
-                exist (`Code.BAD_PARAMETER`).
+            OMSRuntimeException: There are too many queues (`Code.MAXIMUM_OF_QUEUES_REACHED`), the partition does not
+                exist (`Code.BAD_PARAMETER`), or a queue is full (`ErrorKind.QUEUE_FULL`).
         """
-        # The common case, one plain batch for an existing queue, needs no draft.
-        if len(batches) == 1:
-            outgoing = batches[0]
-            queue = self.queues.get(outgoing.destination)
-            is_plain = outgoing.priority is None and outgoing.timing is None and outgoing.batch.size <= MAX_BATCH_BYTES
-
-            if queue is not None and is_plain and not queue.compact:
-                number = outgoing.partition
-                if number is None:
-                    number = queue.next_partition()
-                if 0 <= number < queue.count:
-                    partition = queue.partitions[number]
-                    batch = outgoing.batch
-                    return Entry(now_ms, (), (Placed(partition.id, partition.end, batch.count, now_ms),), (batch,))
-
         draft = Draft(self, self.limits, now_ms)
         for outgoing in batches:
+            self.check_room(outgoing.destination, outgoing.batch.count)
             draft.send(outgoing)
         return draft.entry()
 
     def decide_commit(self, now_ms: int, batches: Sequence[OutgoingBatch], settled: Sequence[Settled]) -> Decision:
         """Place batches and settle messages, all or nothing: see `transactions.commit`."""
-        return transactions.commit(Draft(self, self.limits, now_ms), self, batches, settled, self.held)
+        return transactions.commit(Draft(self, self.limits, now_ms), self, batches, settled)
 
     def decide_open_producer(self, now_ms: int, name: str) -> Entry:
         """Open a named producer: see `transactions.open_producer`."""
@@ -579,6 +575,7 @@ class Engine(State):
         while self._wakes.pop_due(now_ms):
             pass
         self.woken.clear()
+        self.losses.clear()
         self.next_due()
 
     def fire(self, now_ms: int) -> Entry | None:
@@ -700,6 +697,19 @@ class Engine(State):
             raise error(Code.BAD_REQUEST, f"the namespace {name} has {count} queue(s)", next_step="Delete them first")
         return Entry(now_ms, (ops.DeleteNamespace(name),))
 
+    def decide_update_namespace(self, now_ms: int, name: str, config: dict[str, Any]) -> Entry | None:
+        """Change the given settings of a namespace. Return None if nothing changes.
+
+        Raises as `check_namespace`, and `Code.BAD_PARAMETER` for invalid settings.
+        """
+        self.check_namespace(name)
+        check_namespace_config(config)
+
+        present = self.namespaces[name]
+        if all(present.get(setting) == value for setting, value in config.items()):
+            return None
+        return Entry(now_ms, (ops.UpdateNamespace(name, config),))
+
     def check_namespace(self, name: str) -> None:
         """Raise `Code.NAMESPACE_NOT_FOUND` if a namespace does not exist."""
         if name not in self.namespaces:
@@ -754,7 +764,7 @@ class Engine(State):
     def decide_purge(self, now_ms: int, name: str) -> Entry:
         """Drop all durable messages of a queue, including the delayed ones. Raises as `queue`."""
         queue = self.queue(name)
-        trims = [ops.Trim(each.id, each.visible) for each in (*queue.partitions, *queue.delayed_partitions.values())]
+        trims = [ops.Trim(each.id, each.visible, DropReason.PURGED) for each in queue.all_partitions()]
         return Entry(now_ms, trims)
 
     def decide_create_group(
@@ -827,14 +837,18 @@ class Engine(State):
         self.routes.check_free(group.id)
         return Entry(now_ms, (ops.DeleteGroup(group.id),))
 
-    def decide_seek(self, now_ms: int, group: Group, to: str | Sequence[int | None]) -> Entry:
+    def decide_seek(
+        self, now_ms: int, group: Group, to: str | Sequence[int | None], *, is_progress: bool = False
+    ) -> Entry:
         """Move a group to another position. Its leases on the moved partitions end, so old receipts are refused.
 
         `to` is `earliest`, `latest`, `offset:<n>`, or one offset per partition, where None leaves that partition
-        unchanged. Offsets are clamped to each partition's start and end.
+        unchanged. Offsets are clamped to each partition's start and end. The messages that it passes count as skipped,
+        or with `is_progress` as settled.
 
         Raises `Code.BAD_PARAMETER` for any other position.
         """
+        reason = SETTLED if is_progress else ""
         if isinstance(to, str):
             wanted: Sequence[int | None] = place(group.queue, to)
         else:
@@ -844,7 +858,7 @@ class Engine(State):
 
         cursors = zip(group.cursors, wanted, strict=True)
         moves = [(cursor.partition.id, offset) for cursor, offset in cursors if offset is not None]
-        return Entry(now_ms, [ops.Seek(group.id, partition_id, offset) for partition_id, offset in moves])
+        return Entry(now_ms, [ops.Seek(group.id, partition_id, offset, reason) for partition_id, offset in moves])
 
     def decide_release_all(self, now_ms: int) -> Entry | None:
         """After a restart, release all leases except those of other processes.
@@ -995,7 +1009,7 @@ class FetchPlan:
             self.operations.append(operation)
             if holes:  # They are settled at once, and do not count as messages.
                 holes = [(first, min(last, stop)) for first, last in holes if first < stop]
-                self.operations.append(Settle(self._lease_id, holes))
+                self.operations.append(Settle(self._lease_id, holes, _cause_of_hole(partition, start)))
                 self.messages += sum(last - first for first, last in holes)
 
             self._lease_id += 1
@@ -1054,6 +1068,10 @@ class FetchPlan:
                 break
             start = stop
         return start
+
+
+def _cause_of_hole(partition: Partition, offset: int) -> DropReason:
+    return DropReason.COMPACTED if offset < partition.compacted else DropReason.ABORTED
 
 
 def ended_ranges(entry: Entry, lease_id: int) -> list[tuple[int, int]] | None:

@@ -10,7 +10,10 @@ A batch whose base offset is below the partition's end is a copy, made when a se
 bytes and changes nothing else.
 
 An entry has the lowest version that can express it, so that the previous release can still read a store or a cluster
-that uses nothing new. Operations are read back before they are logged: see `openmessaging.storage.readable`.
+that uses nothing new. For the same purpose, the `reason` of an operation is a last field, which releases up to 0.5
+ignore: it only says under which `DropReason` the books count the operation's messages.
+
+Operations are read back before they are logged: see `openmessaging.storage.readable`.
 """
 
 from __future__ import annotations
@@ -25,9 +28,10 @@ from openmessaging.broker import ranges
 from openmessaging.broker.timers.timetable import Schedule
 from openmessaging.model.batch import KAFKA_FORMAT, Batch, damaged, is_whole, parse_header
 from openmessaging.model.driver.routing import Route
+from openmessaging.model.driver.settings import has_backlog_limits
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.jobs.types import TaskLimits
-from openmessaging.model.spi import GroupConfig, OutgoingBatch, QueueConfig
+from openmessaging.model.spi import GroupConfig, NamespaceConfig, OutgoingBatch, QueueConfig
 from openmessaging.storage.readable import Format, Note, Settings, log_once
 
 HEAD = struct.Struct(">BHIq")
@@ -40,8 +44,10 @@ THROTTLE_FORMAT = 2
 """The version of an entry with a `Throttle`."""
 TOPIC_FORMAT = 3
 """The version of an entry with a `TopicOperation`."""
-NEWEST_FORMAT = 4
+TASK_LIMIT_FORMAT = 4
 """The version of an entry with a `LimitOperation`."""
+NEWEST_FORMAT = 5
+"""The version of an entry that sets a limit on a backlog."""
 SHARES_DIRECTORY = 1
 """The bit of `Lease.holder` that is set if the holder opens the store's directory itself when the owner ends."""
 
@@ -70,6 +76,13 @@ class DeleteNamespace(Operation, tag=2, frozen=True):
     """Delete an empty namespace."""
 
     name: str
+
+
+class UpdateNamespace(Operation, tag=120, frozen=True):
+    """Change the given settings of a namespace. Needs `NEWEST_FORMAT`."""
+
+    name: str
+    config: dict[str, Any]
 
 
 class CreateQueue(Operation, tag=3, frozen=True):
@@ -135,11 +148,13 @@ class Lease(Operation, tag=9, frozen=True):
     """The subscription that can resume the lease after a reconnect; 0 for none. Releases up to 0.4 ignore it."""
 
 
-class Settle(Operation, tag=10, frozen=True):
+class Settle(Operation, tag=10, frozen=True, omit_defaults=True):
     """Settle messages of a lease; `ranges` are [start, end) offsets, None means all remaining."""
 
     lease_id: int
     ranges: list[tuple[int, int]] | None = None
+    reason: str = ""
+    """Set if the offsets have no message to acknowledge."""
 
 
 class Retry(Operation, tag=11, frozen=True):
@@ -165,19 +180,23 @@ class ReleaseAll(Operation, tag=13, frozen=True):
     """Keep the leases of other processes."""
 
 
-class Seek(Operation, tag=14, frozen=True):
+class Seek(Operation, tag=14, frozen=True, omit_defaults=True):
     """Move a group to an offset of a partition, discarding its leases, retries and settled offsets there."""
 
     group_id: int
     partition_id: int
     offset: int
+    reason: str = ""
+    """For the messages that it passes. By default they were skipped."""
 
 
-class Trim(Operation, tag=15, frozen=True):
+class Trim(Operation, tag=15, frozen=True, omit_defaults=True):
     """Delete a partition's messages below `start`."""
 
     partition_id: int
     start: int
+    reason: str = ""
+    """For those that are not settled."""
 
 
 class CreateDelayedPartition(Operation, tag=20, frozen=True):
@@ -188,11 +207,13 @@ class CreateDelayedPartition(Operation, tag=20, frozen=True):
     partition_id: int
 
 
-class Leave(Operation, tag=21, frozen=True):
+class Leave(Operation, tag=21, frozen=True, omit_defaults=True):
     """Remove fired, cancelled or moved messages from a delayed partition."""
 
     partition_id: int
     offsets: list[int]
+    reason: str = ""
+    """Set unless this entry stores the messages again."""
 
 
 class Expiring(Operation, tag=22, frozen=True):
@@ -330,6 +351,8 @@ class Skip(Operation, tag=41, frozen=True, omit_defaults=True):
     reserved: tuple[int, int] | None = None
     """Messages of this entry that all other groups are to skip. It is a field, not an operation, because a redrive must
     work during a rolling upgrade: releases up to 0.2 ignore the field, and deliver to every group."""
+    reason: str = ""
+    """By default the messages were filtered."""
 
 
 class Throttle(Operation, tag=42, frozen=True):
@@ -611,6 +634,7 @@ ClusterOperation = SkipLeases | SetBack | Reclaim
 AnyOperation = (
     CreateNamespace
     | DeleteNamespace
+    | UpdateNamespace
     | CreateQueue
     | UpdateQueue
     | DeleteQueue
@@ -697,6 +721,7 @@ class Entry(msgspec.Struct, gc=False):
 DIRECTIONS = {name: get_type_hints(OutgoingBatch)[name] for name in OutgoingBatch.__struct_fields__[3:]}
 """The fields of `Prepare.directions`, with their types."""
 SETTINGS: Settings = {
+    UpdateNamespace: ("config", NamespaceConfig),
     CreateQueue: ("config", QueueConfig),
     UpdateQueue: ("config", QueueConfig),
     CreateGroup: ("config", GroupConfig),
@@ -709,9 +734,18 @@ _OPERATIONS = Format(list[AnyOperation | ClusterOperation], SETTINGS)
 _FORMATS = {
     Throttle: THROTTLE_FORMAT,
     **dict.fromkeys(get_args(TopicOperation), TOPIC_FORMAT),
-    **dict.fromkeys(get_args(LimitOperation), NEWEST_FORMAT),
+    **dict.fromkeys(get_args(LimitOperation), TASK_LIMIT_FORMAT),
+    UpdateNamespace: NEWEST_FORMAT,
 }
 """The operations that need a later format. An entry with any of them must end with one: `encode` checks the last."""
+_QUEUE_SETTERS = frozenset((CreateQueue, UpdateQueue))
+
+
+def needs_newest_format(operation: Operation) -> bool:
+    """Return whether an operation limits a backlog. An earlier release must refuse it rather than ignore the limit."""
+    if isinstance(operation, CreateQueue | UpdateQueue):
+        return has_backlog_limits(operation.config)
+    return isinstance(operation, UpdateNamespace)
 
 
 def encode(entry: Entry) -> tuple[list[bytes], list[tuple[int, int]]]:
@@ -726,7 +760,10 @@ def encode(entry: Entry) -> tuple[list[bytes], list[tuple[int, int]]]:
     version = FORMAT
     if entry.operations:
         operations, entry.operations = _OPERATIONS.encode([*entry.operations])
-        version = _FORMATS.get(entry.operations[-1].__class__, FORMAT)
+        last = entry.operations[-1]
+        version = _FORMATS.get(last.__class__, FORMAT)
+        if last.__class__ in _QUEUE_SETTERS and needs_newest_format(last):
+            version = NEWEST_FORMAT
 
     parts = [HEAD.pack(version, len(entry.placed), len(operations), entry.now_ms)]
     if operations:

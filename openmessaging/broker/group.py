@@ -14,6 +14,7 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from openmessaging.broker import ranges
+from openmessaging.broker.books import Books
 from openmessaging.broker.entry import CommitOffset, Throttle
 from openmessaging.broker.offset_set import OffsetSet
 from openmessaging.broker.queue import Partition
@@ -22,6 +23,7 @@ from openmessaging.broker.receiving.priority import PriorityScheduler
 from openmessaging.broker.receiving.waiting import Waiting
 from openmessaging.filters import Condition, compile_condition
 from openmessaging.model.dead_letter import queue_of
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.errors import Code, error
 from openmessaging.model.spi import GroupConfig
 
@@ -70,6 +72,10 @@ class Cursor:
     def floor(self) -> int:
         """Return the offset below which every message is settled."""
         return self.pending.first() if self.pending.size else self.next
+
+    def unsettled(self) -> int:
+        """Count the offsets that are not settled, including those that are not durable yet."""
+        return self.partition.end - self.next + self.pending.size
 
     def deliver(self, start: int, end: int) -> None:
         """Mark `[start, end)` as delivered. These messages count as settled, unless the caller adds a lease.
@@ -175,10 +181,10 @@ class Group:
     """A consumer group of one queue. `cursors` are ordered by partition number."""
 
     __slots__ = (
+        "books",
         "by_partition",
         "config",
         "cursors",
-        "expired",
         "has_leased",
         "id",
         "is_route",
@@ -199,8 +205,7 @@ class Group:
         self.cursors = [Cursor(partition, start) for partition, start in zip(queue.partitions, starts, strict=True)]
         self.by_partition = {cursor.partition.id: cursor for cursor in self.cursors}
 
-        self.expired = 0
-        """Messages that expired before they were delivered."""
+        self.books = Books()
         self.is_route = False
         """Whether the group belongs to a route."""
         self.has_leased = False
@@ -249,6 +254,15 @@ class Group:
     def dead_letter_queue(self) -> str:
         """Full name of the group's dead-letter queue."""
         return queue_of(self.queue.name, self.name)
+
+    @property
+    def expired(self) -> int:
+        """The number of messages that expired before they were delivered."""
+        return self.books.dropped.get(DropReason.EXPIRED, 0)
+
+    def is_bookmark(self) -> bool:
+        """Return whether it has never had a delivery, as a group that only holds the position of a reader."""
+        return not self.books.acknowledged and not self.books.dead and self.is_at_rest()
 
     def backoff_ms(self, attempt: int, drawn: float) -> int:
         """Return the retry delay after delivery number `attempt`. `drawn` is a random number from 0 to 1."""

@@ -10,18 +10,21 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from openmessaging.broker.books import Books
 from openmessaging.broker.kafka.transaction_index import TransactionIndex
 from openmessaging.broker.receiving import reserved
 from openmessaging.filters import compile_condition
-from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
+from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE, full_name
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.headers import DEFAULT_PRIORITY
+from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.model.kafka.batch import CONTROL
 from openmessaging.model.kafka.stored import transactional_header
 from openmessaging.model.limits import MAX_BATCH_BYTES
-from openmessaging.model.spi import OutgoingBatch, QueueConfig
+from openmessaging.model.spi import NamespaceConfig, OutgoingBatch, QueueConfig
 
 if TYPE_CHECKING:
+    from openmessaging.broker.backlog import Gauge
     from openmessaging.broker.entry import PutTopic
     from openmessaging.broker.group import Group
     from openmessaging.broker.holes import Survivors
@@ -35,6 +38,7 @@ THINNED = 1 << 40
 for equality, so every release can follow it."""
 _MAX = float(1 << 62)
 """Largest setting, in seconds or bytes."""
+_JOB_TABLES = (STATES, NOTES, CANCELLATIONS)
 
 
 class Partition:
@@ -62,6 +66,7 @@ class Partition:
         "start",
         "survivors",
         "transactions",
+        "unclaimed",
         "unstable_end",
         "visible",
     )
@@ -89,6 +94,8 @@ class Partition:
         self.start = start
         self.end = end
         self.visible = end
+        self.unclaimed = start
+        """While the queue has no group, the offset from which its messages count as waiting for one."""
         self.unstable_end = 0
         """The end of the last durable batch that was stored while a transaction was open."""
         self.transactions = TransactionIndex()
@@ -141,6 +148,7 @@ class Partition:
     def trim(self, start: int) -> None:
         """Delete the messages below an offset."""
         self.start = start
+        self.unclaimed = max(self.unclaimed, start)
         reserved.trim(self.reserved, start)
         self.transactions.forget_before(start)
         if start >= self.compacted:
@@ -164,8 +172,31 @@ def check_config(config: dict[str, Any]) -> None:
         value = getattr(checked, field)
         if value is not None and not 0 <= value <= _MAX:
             raise bad_argument(f"{field}: {value!r} is negative or too large", field=field)
+    _check_backlog_limits(checked)
     if checked.filter:
         compile_condition(checked.filter)
+
+
+def check_namespace_config(config: dict[str, Any]) -> None:
+    """Check the settings of a namespace. Raises as `check_config`."""
+    try:
+        checked = msgspec.convert(config, NamespaceConfig)
+    except msgspec.ValidationError as cause:
+        names = ", ".join(NamespaceConfig.__struct_fields__)
+        raise bad_argument(f"namespace settings: {cause}", next_step=f"The settings are {names}") from cause
+    _check_backlog_limits(checked)
+
+
+def _check_backlog_limits(config: QueueConfig | NamespaceConfig) -> None:
+    for field, value in (("max_backlog", config.max_backlog), ("max_backlog_bytes", config.max_backlog_bytes)):
+        if value is not None and not 1 <= value <= _MAX:
+            step = "Give a positive number, or None for no limit"
+            raise bad_argument(f"{field}: {value!r} is less than 1 or too large", next_step=step, field=field)
+
+
+def is_auxiliary(name: str) -> bool:
+    """Return whether a queue holds dead letters or the records of jobs, which are what remains of finished work."""
+    return name.endswith((DEAD_LETTER_SUFFIX, *_JOB_TABLES))
 
 
 class Queue:
@@ -177,10 +208,12 @@ class Queue:
 
     __slots__ = (
         "_turn",
+        "books",
         "compact",
         "config",
         "count",
         "delayed_partitions",
+        "gauges",
         "groups",
         "id",
         "levels",
@@ -204,6 +237,10 @@ class Queue:
         """By the number of the target partition."""
         self.topic: PutTopic | None = None
         """Its name and settings as a Kafka topic; None until a Kafka client uses it."""
+        self.books = Books()
+        """The messages that have left it and are not in the books of one of its present groups."""
+        self.gauges: tuple[Gauge, ...] = ()
+        """Those of its own limits and of its namespace's, as far as there are any; soft state."""
         self._turn = 0
 
     def configure(self, config: dict[str, Any]) -> None:
@@ -216,6 +253,16 @@ class Queue:
     def namespace(self) -> str:
         """The queue's namespace."""
         return self.name.partition("://")[0]
+
+    @property
+    def is_kept_for_readers(self) -> bool:
+        """Whether it is meant to be read without a group, so that its messages need not be waiting for one."""
+        is_log = self.topic is not None or self.config.get("retention") == "keep"
+        return is_log or self.compact or self.name.endswith(_JOB_TABLES)
+
+    def all_partitions(self) -> list[Partition]:
+        """Return its partitions, including the hidden ones of delayed messages."""
+        return [*self.partitions, *self.delayed_partitions.values()]
 
     def retention(self) -> tuple[int | None, int | None]:
         """The retention time in ms and the retention size in bytes per partition; None: no limit."""
@@ -230,7 +277,7 @@ class Queue:
 
     def plain_partition(self, outgoing: OutgoingBatch) -> Partition | None:
         """The partition for a batch that is stored as it is; None if the engine has to decide."""
-        if self.compact or outgoing.priority is not None or outgoing.timing is not None:
+        if self.compact or self.gauges or outgoing.priority is not None or outgoing.timing is not None:
             return None
         if len(outgoing.batch.payload) >= MAX_BATCH_BYTES:
             return None

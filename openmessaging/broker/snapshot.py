@@ -15,8 +15,10 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from openmessaging.broker import backlog
 from openmessaging.broker.atomic.idempotent import Named, Place
 from openmessaging.broker.atomic.prepared_partition import Prepared
+from openmessaging.broker.books import Books
 from openmessaging.broker.entry import CommitOffset, PutTopic, Throttle
 from openmessaging.broker.group import Group, HeldLease
 from openmessaging.broker.kafka.sequences import Producer
@@ -35,6 +37,8 @@ from openmessaging.broker.state import State
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.broker.timers.timetable import Schedule
 from openmessaging.broker.wakeups import do_nothing
+from openmessaging.model.driver.accounting import DropReason
+from openmessaging.model.driver.settings import has_backlog_limits
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.model.spi import GroupConfig
 from openmessaging.storage.files import damage_error
@@ -46,8 +50,10 @@ THROTTLE_FORMAT = 2
 """The version of a snapshot with a paused or limited group."""
 TOPIC_FORMAT = 3
 """The version of a snapshot of a store that Kafka's clients have used."""
-NEWEST_FORMAT = 4
+TASK_LIMIT_FORMAT = 4
 """The version of a snapshot with the limits of tasks."""
+NEWEST_FORMAT = 5
+"""The version of a snapshot with a limit on a backlog."""
 
 
 class _Cursor(msgspec.Struct, array_like=True, gc=False):
@@ -138,6 +144,15 @@ class _Kafka(msgspec.Struct, array_like=True, gc=False):
     group_types: dict[int, str]
 
 
+class _Books(msgspec.Struct, array_like=True, gc=False):
+    """The books that are not empty, by the id of their group or queue."""
+
+    groups: dict[int, Books]
+    queues: dict[int, Books]
+    unclaimed: dict[int, int]
+    """By partition id, unless it is the partition's start."""
+
+
 class _State(msgspec.Struct, array_like=True, gc=False):
     counters: tuple[int, int, int, int]
     namespaces: list[str]
@@ -153,6 +168,9 @@ class _State(msgspec.Struct, array_like=True, gc=False):
     throttles: list[Throttle] = []
     kafka: _Kafka | None = None
     limits: list[task_limits.StoredLimits] = []
+    books: _Books | None = None
+    """Releases up to 0.5 pass over it. If one of them then writes a snapshot, the books start again."""
+    namespace_configs: dict[str, dict[str, Any]] = {}
 
 
 _STATE = Format(_State)
@@ -193,13 +211,19 @@ class Capture:
 
 def _versioned(stored: _State) -> tuple[int, object]:
     """Return the lowest version that can express a state, and the value to encode."""
-    if stored.limits:
+    if stored.namespace_configs or any(has_backlog_limits(queue.config) for queue in stored.queues):
         return NEWEST_FORMAT, stored
 
-    fields = msgspec.structs.astuple(stored)  # Earlier versions keep their bytes: backups hold their digests.
-    if stored.kafka is not None:
-        return TOPIC_FORMAT, fields[:-1]
-    return THROTTLE_FORMAT if stored.throttles else FORMAT, fields[:-2]
+    if stored.limits:
+        version, last_field = TASK_LIMIT_FORMAT, "limits"
+    elif stored.kafka is not None:
+        version, last_field = TOPIC_FORMAT, "kafka"
+    else:
+        version, last_field = THROTTLE_FORMAT if stored.throttles else FORMAT, "throttles"
+
+    # Unused fields are left out, so that a state of an earlier release keeps its bytes: backups hold their digests.
+    length = stored.__struct_fields__.index("books" if stored.books is not None else last_field) + 1
+    return version, msgspec.structs.astuple(stored)[:length]
 
 
 def _unreadable(cause: Exception) -> OMSRuntimeException:
@@ -225,7 +249,28 @@ def _dump(state: State, original_leases: dict[int, HeldLease]) -> _State:
         [group.throttle for _, group in sorted(state.groups.items()) if group.throttle is not None],
         _dump_kafka(state, queues),
         [task_limits.dump(group.id, group.limits) for _, group in sorted(state.groups.items()) if group.limits],
+        _dump_books(state, queues),
+        {name: config for name, config in sorted(state.namespaces.items()) if config},
     )
+
+
+def _dump_books(state: State, queues: list[Queue]) -> _Books | None:
+    empty = Books()
+    books = _Books(
+        {group_id: group.books.sorted() for group_id, group in sorted(state.groups.items()) if group.books != empty},
+        {queue.id: queue.books.sorted() for queue in queues if queue.books != empty},
+        {each.id: each.unclaimed for queue in queues for each in queue.partitions if each.unclaimed != each.start},
+    )
+    return books if any(msgspec.structs.astuple(books)) else None
+
+
+def _load_books(state: State, stored: _Books) -> None:
+    for group_id, books in stored.groups.items():
+        state.groups[group_id].books = books
+    for queue_id, books in stored.queues.items():
+        state.queues_by_id[queue_id].books = books
+    for partition_id, offset in stored.unclaimed.items():
+        state.partitions[partition_id].unclaimed = offset
 
 
 def _dump_reserved(partition: Partition) -> Any:
@@ -326,7 +371,7 @@ def _load_time(state: State, time: _Time) -> None:
     for partition_id, end in time.expiring:
         state.partitions[partition_id].expiring = end
     for group_id, count in time.expired:
-        state.groups[group_id].expired = count
+        state.groups[group_id].books.drop(DropReason.EXPIRED.value, count)
     for schedule in time.schedules:
         state.timetable.put(schedule)
 
@@ -387,11 +432,15 @@ def load(state: State, data: bytes, note: Note = log_once) -> None:
 def _load(state: State, stored: _State) -> None:
     state.clear()
     state.next_queue_id, state.next_partition_id, state.next_group_id, state.next_lease_id = stored.counters
-    state.namespaces = set(stored.namespaces)
+    state.namespaces = {name: stored.namespace_configs.get(name, {}) for name in stored.namespaces}
+    for namespace in stored.namespace_configs:
+        backlog.follow_namespace(state, namespace)
     for stored_queue in stored.queues:
         _load_queue(state, stored_queue)
     if stored.time is not None:
         _load_time(state, stored.time)
+    if stored.books is not None:
+        _load_books(state, stored.books)
     if stored.kafka is not None:
         _load_kafka(state, stored.kafka)
     state.copies = {copy.name: copy for copy in stored.copies}
@@ -418,6 +467,10 @@ def _load(state: State, stored: _State) -> None:
         state.prepared.load(stored.transactions.waiting, stored.transactions.decided)
         state.once.producers.update(stored.transactions.producers)
         state.once.keys.update((queue, PagedDict(keys)) for queue, keys in stored.transactions.keys)
+
+    for queue in state.queues.values():
+        if queue.gauges:  # Its priority partitions and delayed partitions were loaded after it.
+            backlog.follow_queue(state, queue)
 
 
 def _load_queue(state: State, stored: _Queue) -> None:

@@ -9,15 +9,17 @@ the entry's time in ms.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
+from openmessaging.broker import backlog
 from openmessaging.broker import entry as ops
 from openmessaging.broker.atomic.idempotent import Deduplication
 from openmessaging.broker.atomic.prepared_partition import PreparedMessages, PreparedPartition
+from openmessaging.broker.books import SETTLED, holes_from
 from openmessaging.broker.entry import Entry
 from openmessaging.broker.group import Cursor, Group, HeldLease
 from openmessaging.broker.kafka.sequences import Sequences
@@ -32,11 +34,23 @@ from openmessaging.broker.routes import state as route
 from openmessaging.broker.stored import Contents as Contents
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.broker.timers.timetable import Timetable
-from openmessaging.model.destination import DEFAULT_NAMESPACE
+from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE
+from openmessaging.model.driver.accounting import LOST_WORK, DropReason
+from openmessaging.model.driver.settings import BACKLOG_LIMITS
 from openmessaging.model.spi import GroupConfig
 
 _MANY_GROUPS = 8
 """The number of groups in a queue from which a send checks only those with waiting consumers."""
+QUEUE_DELETED = "queue_deleted"
+"""The reason of a loss that is only logged, because the books of its queue are gone too."""
+
+
+class Loss(NamedTuple):
+    """A kind of dropped work. `group` is empty if the messages had none."""
+
+    queue: str
+    group: str
+    reason: str
 
 
 class State:
@@ -49,7 +63,8 @@ class State:
 
     def clear(self) -> None:
         """Go back to the state before the first entry."""
-        self.namespaces: set[str] = {DEFAULT_NAMESPACE}
+        self.namespaces: dict[str, dict[str, Any]] = {DEFAULT_NAMESPACE: {}}
+        """The settings of each namespace."""
         self.queues: dict[str, Queue] = {}
         """By full name."""
         self.partitions: dict[int, Partition] = {}
@@ -65,6 +80,10 @@ class State:
         """Ids of groups that may have messages to receive; cleared by the runner."""
         self.grown: set[int] = set()
         """Ids of partitions with newly visible messages, a new start or new priorities; cleared by the runner."""
+        self.gauges: dict[str, backlog.Gauge] = {}
+        """The gauges of the namespaces and queues that have limits, by name."""
+        self.losses: Counter[Loss] = Counter()
+        """The number of messages of each kind of dropped work; cleared when they are logged."""
         self.durable = -1
         """The last log index that is durable."""
         self.reclaimed = 0
@@ -94,6 +113,8 @@ class State:
         """The same for partitions with an open Kafka transaction, with the partition's real end."""
         self._unsynced_index: int | None = None
         """The log index of the entry that is being applied, if it has messages and is not durable yet."""
+        self._acknowledged: list[tuple[Group, int]] | None = None
+        """If the entry that is being applied has messages, the numbers of messages that it has acknowledged so far."""
         self._following: deque[tuple[int, HeldLease, KeyOrder, list[tuple[int, int]]]] = deque()
         """Settled ranges whose keys stay blocked until the log index that comes first in the tuple is durable."""
 
@@ -109,7 +130,12 @@ class State:
 
         This never fails for an entry that was decided on this state.
         """
-        self._unsynced_index = index if entry.placed and index > self.durable else None
+        if entry.placed:
+            self._unsynced_index = index if index > self.durable else None
+            self._acknowledged = []
+        else:
+            self._unsynced_index = self._acknowledged = None
+
         for operation in entry.operations:
             _APPLY[type(operation)](self, operation, entry.now_ms)
 
@@ -120,10 +146,43 @@ class State:
             if partition is not None and placed.base_offset == partition.end:
                 self.apply_send(partition, placed.count, index)
                 is_new.append(True)
+                if self._acknowledged and partition.queue.name.endswith(DEAD_LETTER_SUFFIX):
+                    self._count_dead_letters(self._acknowledged, partition.queue, placed.count)
             else:
                 is_new.append(False)
 
         return is_new
+
+    def _count_dead_letters(self, acknowledged: list[tuple[Group, int]], target: Queue, letters: int) -> None:
+        """Count messages as dead instead of acknowledged, if their entry stores them in their dead-letter queue."""
+        for at, (group, count) in enumerate(acknowledged):
+            if count and letters and group.dead_letter_queue == target.name:
+                dead = min(count, letters)
+                group.books.acknowledged -= dead
+                group.books.dead += dead
+                acknowledged[at] = group, count - dead
+                letters -= dead
+
+    def record_departures(self, partition: Partition, group: Group | None, count: int, reason: str) -> None:
+        """Count messages of a partition that have left a group, or with None their queue, without being acknowledged.
+
+        `reason` is a `DropReason`, or `SETTLED`.
+        """
+        if not count:
+            return
+
+        queue = self.queues_by_id[partition.queue.id]  # A delayed partition has a hidden queue of its own.
+        for gauge in queue.gauges:
+            gauge.changed.add(partition)
+
+        books = queue.books if group is None else group.books
+        if reason == SETTLED:
+            books.committed += count
+            return
+
+        books.drop(str(reason), count)
+        if reason in LOST_WORK:
+            self.losses[Loss(queue.name, group.name if group else "", str(reason))] += count
 
     def apply_send(self, partition: Partition, count: int, index: int) -> None:
         """Add `count` messages to the end of a partition. A plain send calls this directly, instead of `apply`."""
@@ -176,13 +235,19 @@ class State:
         self.woken.add(lease.group.id)
 
     def _create_namespace(self, operation: ops.CreateNamespace, _: int) -> None:
-        self.namespaces.add(operation.name)
+        self.namespaces.setdefault(operation.name, {})
 
     def _delete_namespace(self, operation: ops.DeleteNamespace, _: int) -> None:
-        self.namespaces.discard(operation.name)
+        self.namespaces.pop(operation.name, None)
+        self.gauges.pop(operation.name, None)
+
+    def _update_namespace(self, operation: ops.UpdateNamespace, _: int) -> None:
+        if operation.name in self.namespaces:
+            self.namespaces[operation.name] = without_lifted_limits(self.namespaces[operation.name] | operation.config)
+            backlog.follow_namespace(self, operation.name)
 
     def _create_queue(self, operation: ops.CreateQueue, _: int) -> None:
-        queue = Queue(operation.queue_id, operation.name, dict(operation.config))
+        queue = Queue(operation.queue_id, operation.name, without_lifted_limits(operation.config))
         first = operation.first_partition_id
         self.add_queue(queue, [Partition(first + i, i, queue) for i in range(operation.partitions)])
         self.next_queue_id = max(self.next_queue_id, operation.queue_id + 1)
@@ -200,6 +265,7 @@ class State:
         self.partitions.update((partition.id, partition) for partition in partitions)
         self.queues[queue.name] = queue
         self.queues_by_id[queue.id] = queue
+        backlog.follow_queue(self, queue)
 
     def _create_lane(self, operation: ops.CreateLane, _: int) -> None:
         queue = self.queues_by_id.get(operation.queue_id)
@@ -225,6 +291,7 @@ class State:
     ) -> DelayedPartition:
         """Create and register a delayed partition."""
         hidden = Queue(queue.id, queue.name, {})  # no groups to wake or to hold back retention
+        hidden.gauges = queue.gauges
         delayed = queue.delayed_partitions[number] = DelayedPartition(delayed_id, number, hidden, start, end)
         self.partitions[delayed_id] = delayed
         return delayed
@@ -244,7 +311,8 @@ class State:
         if queue is None:
             return
 
-        queue.configure({**queue.config, **operation.config})
+        queue.configure(without_lifted_limits(queue.config | operation.config))
+        backlog.follow_queue(self, queue)
         if queue.compact:  # Any message may replace an older one, so no group may skip it.
             for partition in queue.partitions:
                 partition.reserved.clear()
@@ -256,12 +324,17 @@ class State:
         if queue is None:
             return
 
+        unsettled = sum(extent.messages for extent in backlog.extents_of(queue))
+        if unsettled and (queue.groups or not queue.is_kept_for_readers):
+            self.losses[Loss(queue.name, "", QUEUE_DELETED)] += unsettled
+
+        backlog.forget_queue(self, queue)
         del self.queues[queue.name]
         self.once.forget_queue(queue.name)
         if queue.topic is not None:
             del self.topics[queue.topic.name]
 
-        for partition in (*queue.partitions, *queue.delayed_partitions.values()):
+        for partition in queue.all_partitions():
             del self.partitions[partition.id]
             self.grown.discard(partition.id)  # a follower has no runner to clear it
 
@@ -316,15 +389,31 @@ class State:
                 group.add_cursor(partition)
 
     def _commit_offset(self, operation: ops.CommitOffset, now_ms: int) -> None:
-        self._seek(ops.Seek(operation.group_id, operation.partition_id, operation.position), now_ms)
+        self._seek(ops.Seek(operation.group_id, operation.partition_id, operation.position, SETTLED), now_ms)
         self.groups[operation.group_id].by_partition[operation.partition_id].committed = operation
 
     def _create_group(self, operation: ops.CreateGroup, _: int) -> None:
         queue = self.queues_by_id.get(operation.queue_id)
-        if queue is not None:
-            config = msgspec.convert(operation.config, GroupConfig)
-            self.add_group(Group(operation.group_id, operation.name, queue, config, operation.starts))
-            self.next_group_id = max(self.next_group_id, operation.group_id + 1)
+        if queue is None:
+            return
+
+        config = msgspec.convert(operation.config, GroupConfig)
+        group = Group(operation.group_id, operation.name, queue, config, operation.starts)
+        if not queue.groups:
+            self._count_passed_by_first(group)
+
+        self.add_group(group)
+        self.next_group_id = max(self.next_group_id, operation.group_id + 1)
+        backlog.follow_queue(self, queue)
+
+    def _count_passed_by_first(self, group: Group) -> None:
+        """Count the messages that have waited for a queue's first group, but lie before its start."""
+        is_expected = group.config.broadcast or group.queue.is_kept_for_readers
+        reason = DropReason.UNSUBSCRIBED if is_expected else DropReason.SKIPPED
+        for cursor in group.cursors:
+            partition = cursor.partition
+            self.record_departures(partition, None, max(cursor.next - partition.unclaimed, 0), reason)
+            partition.unclaimed = partition.start
 
     def add_group(self, group: Group) -> None:
         """Register a group."""
@@ -352,8 +441,21 @@ class State:
             self.woken.add(group.id)
 
     def _delete_group(self, operation: ops.DeleteGroup, _: int) -> None:
-        if (group := self.groups.get(operation.group_id)) is not None:
-            self._remove_group(group)
+        group = self.groups.get(operation.group_id)
+        if group is None:
+            return
+
+        self._remove_group(group)
+        queue = group.queue
+        reason = DropReason.UNSUBSCRIBED if group.config.broadcast else DropReason.GROUP_DELETED
+        for cursor in group.cursors:
+            if queue.groups:
+                self.record_departures(cursor.partition, group, cursor.unsettled(), reason)
+            else:  # A queue without a group keeps its messages for the next one.
+                cursor.partition.unclaimed = cursor.floor()
+
+        queue.books.add(group.books)
+        backlog.follow_queue(self, queue)
 
     def _remove_group(self, group: Group) -> None:
         del self.groups[group.id]
@@ -394,8 +496,12 @@ class State:
     def _deliver_direct(self, operation: ops.DeliverDirect, _: int) -> None:
         group = self.groups.get(operation.group_id)
         cursor = group.by_partition.get(operation.partition_id) if group is not None else None
-        if cursor is not None:
-            cursor.deliver(operation.start, operation.end)
+        if group is None or cursor is None:
+            return
+
+        before = cursor.unsettled()
+        cursor.deliver(operation.start, operation.end)
+        group.books.acknowledged += before - cursor.unsettled()
 
     def add_lease(self, lease: HeldLease) -> None:
         """Register a lease."""
@@ -419,14 +525,28 @@ class State:
             self._copy_for_snapshots(lease)
 
         taken = lease.take(operation.ranges)
+        cursor = lease.cursor
+        group = lease.group
+        count = 0
         for start, end in taken:
-            lease.cursor.pending.remove(start, end)
-        for changed in lease.cursor.watchers:
+            cursor.pending.remove(start, end)
+            count += end - start
+
+        if operation.reason:
+            self.record_departures(cursor.partition, group, count, operation.reason)
+        else:
+            group.books.acknowledged += count
+            if self._acknowledged is not None:
+                self._acknowledged.append((group, count))
+            for gauge in group.queue.gauges:
+                gauge.changed.add(cursor.partition)
+
+        for changed in cursor.watchers:
             changed += taken
-        if lease.group.limits is not None:
+        if group.limits is not None:
             self._release_limit_slots(lease, taken)
 
-        keys = lease.cursor.keys
+        keys = cursor.keys
         if keys is not None:
             if self._unsynced_index is None:
                 self._unblock_keys(lease, keys, taken)
@@ -534,6 +654,13 @@ class State:
             for lease_id in old.leases:
                 group.limits.refundable.pop(lease_id, None)
 
+        passed = old.pending.count(0, operation.offset) + max(operation.offset - old.next, 0)
+        skipped = DropReason.UNSUBSCRIBED if group.config.broadcast else DropReason.SKIPPED
+        self.record_departures(old.partition, group, passed, operation.reason or skipped)
+        if operation.offset < old.next:
+            for gauge in group.queue.gauges:
+                gauge.doubt([old.partition])
+
         new = Cursor(old.partition, operation.offset)
         group.by_partition[operation.partition_id] = group.cursors[old.partition.number] = new
         group.forget_keys(new.partition.base)
@@ -553,6 +680,7 @@ class State:
             return
 
         start = operation.start
+        self._count_trimmed(partition, start, operation.reason or DropReason.UNRECORDED)
         partition.trim(start)
         self.grown.add(partition.id)
 
@@ -564,6 +692,29 @@ class State:
             self._trim_cursor(cursor, start)
             if group.limits is not None and not group.may_have_more():
                 group.limits.lanes = None  # After a purge, closed lanes would hold on to their deleted jobs.
+
+    def _count_trimmed(self, partition: Partition, start: int, reason: str) -> None:
+        """Count the unsettled messages below `start`, before they are deleted."""
+        queue = partition.queue
+        if isinstance(partition, PreparedPartition):
+            return
+        if isinstance(partition, DelayedPartition):
+            self.record_departures(partition, None, partition.pending_in(0, start), reason)
+            return
+
+        def record(group: Group | None, unread: int, pending: int, reason: str) -> None:
+            holes = holes_from(partition, unread) if start >= partition.compacted else 0
+            self.record_departures(partition, group, holes, DropReason.COMPACTED)
+            self.record_departures(partition, group, pending + max(start - unread, 0) - holes, reason)
+
+        for group in queue.groups.values():
+            cursor = group.by_partition[partition.id]
+            if start > cursor.floor():
+                record(group, cursor.next, cursor.pending.count(0, start), reason)
+
+        if not queue.groups:
+            is_routine = queue.is_kept_for_readers and reason in (DropReason.RETENTION, DropReason.UNRECORDED)
+            record(None, partition.unclaimed, 0, DropReason.TRIMMED if is_routine else reason)
 
     def _trim_cursor(self, cursor: Cursor, start: int) -> None:
         """Remove the offsets below `start` from a cursor and from its leases."""
@@ -597,9 +748,17 @@ class State:
 
     def _leave(self, operation: ops.Leave, _: int) -> None:
         delayed = self.partitions.get(operation.partition_id)
-        if isinstance(delayed, DelayedPartition):
-            for offset in operation.offsets:
-                delayed.leave(offset)
+        if not isinstance(delayed, DelayedPartition):
+            return
+
+        before = delayed.pending
+        for offset in operation.offsets:
+            delayed.leave(offset)
+
+        if operation.reason:
+            self.record_departures(delayed, None, before - delayed.pending, operation.reason)
+        for gauge in delayed.queue.gauges:
+            gauge.changed.add(delayed)
 
     def _expiring(self, operation: ops.Expiring, _: int) -> None:
         partition = self.partitions.get(operation.partition_id)
@@ -610,7 +769,7 @@ class State:
         group = self.groups[operation.group_id]
         cursor = group.by_partition[operation.partition_id]
         cursor.deliver(operation.start, operation.end)
-        group.expired += operation.end - operation.start
+        self.record_departures(cursor.partition, group, operation.end - operation.start, DropReason.EXPIRED)
         if cursor.keys is not None:
             cursor.keys.delivered(operation.start, operation.end)
             cursor.keys.settled(operation.start, operation.end)
@@ -636,6 +795,13 @@ class State:
             partition.transactions.forget_before(partition.compacted)  # a pass late: readers may hold the old index
             partition.generation, partition.compacted = operation.number, operation.end
             partition.holes, partition.first_index = operation.holes, operation.first_index
+            for gauge in partition.queue.gauges:
+                gauge.changed.add(partition)
+
+
+def without_lifted_limits(config: dict[str, Any]) -> dict[str, Any]:
+    """Return settings without the limits on a backlog that are None, whose names earlier releases would refuse."""
+    return {name: value for name, value in config.items() if value is not None or name not in BACKLOG_LIMITS}
 
 
 def merged(config: GroupConfig, changes: dict[str, Any]) -> GroupConfig:
@@ -646,6 +812,7 @@ def merged(config: GroupConfig, changes: dict[str, Any]) -> GroupConfig:
 _APPLY: dict[type[ops.Operation], Any] = {
     ops.CreateNamespace: State._create_namespace,
     ops.DeleteNamespace: State._delete_namespace,
+    ops.UpdateNamespace: State._update_namespace,
     ops.CreateQueue: State._create_queue,
     ops.UpdateQueue: State._update_queue,
     ops.DeleteQueue: State._delete_queue,

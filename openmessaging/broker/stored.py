@@ -57,6 +57,10 @@ class Contents(Protocol):
         """When the message was stored."""
         ...
 
+    def size(self, partition_id: int, start: int, end: int) -> int:
+        """The bytes of the batches that end after `start`, but not after `end`. They need not be durable."""
+        ...
+
     def stored(self, partition_id: int, offset: int) -> bytes:
         """The batch that holds an offset, as it is stored."""
         ...

@@ -1,5 +1,5 @@
 from openmessaging.broker.admin import describe_group, describe_queue
-from openmessaging.model.spi import QueueInfo
+from openmessaging.model.spi import MessageCounts, QueueInfo
 from tests.broker.harness import QUEUE, Broker
 
 
@@ -13,7 +13,7 @@ def test_a_queue_and_its_group():
     broker.send("3", partition=1)
     group = broker.join()
     assert describe_queue(broker.engine.queue(QUEUE)) == QueueInfo(
-        QUEUE, 2, 3, [(0, 2), (0, 1)], ["g"], {"retention_age": 1}
+        QUEUE, 2, 3, [(0, 2), (0, 1)], ["g"], {"retention_age": 1}, counts=MessageCounts(4, 4, 0, 0, 0, {})
     )
     info = describe_group(group, broker.contents)
     assert (info.name, info.queue, info.lag, info.floors, info.oldest_ms) == ("g", QUEUE, 3, [0, 0], 1_000)

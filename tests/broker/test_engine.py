@@ -12,7 +12,7 @@ def test_send_makes_the_queue_once():
     broker = Broker()
     assert len(broker.send("0").operations) == 1
     entry = broker.send("1", "2")
-    assert entry.operations == ()
+    assert not entry.operations
     assert (entry.placed[0].base_offset, entry.placed[0].count) == (1, 2)
 
 

@@ -21,7 +21,7 @@ def test_namespaces():
     broker.do(engine.decide_delete_namespace(0, "shop"))
     assert code_of(engine.decide_delete_namespace, 0, "shop") == 1405
     assert code_of(engine.check_namespace, "shop") == 1405
-    assert engine.namespaces == {"default"}
+    assert engine.namespaces.keys() == {"default"}
 
 
 def test_queues():
@@ -72,7 +72,7 @@ def test_purge_stops_at_what_is_durable():
     broker.engine.set_durable(0)
     broker.send("2")
     partition = broker.engine.queue(QUEUE).partitions[0]
-    assert broker.engine.decide_purge(0, QUEUE).operations == [Trim(partition.id, 2)]
+    assert broker.engine.decide_purge(0, QUEUE).operations == [Trim(partition.id, 2, "purged")]
 
 
 def test_join_creates_once_and_checks():

@@ -9,6 +9,7 @@ import threading
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from openmessaging.broker import applier, replicated
 from openmessaging.broker.atomic.resends import ResendSearch
@@ -540,6 +541,11 @@ def test_a_members_directory_is_no_single_store(cluster, old):
     assert "oms serve --cluster" in failure_of(open_client, DIRECTORY, disk=cluster.nodes["b"].disk).next_step
 
 
+def groups_without_history(client):
+    """The books of an older store begin at the snapshot from which it is replayed, so only what is left must agree."""
+    return [(replace(each, counts=None), each.counts.waiting) for each in client.admin.list_groups()]
+
+
 @pytest.mark.skipif(WINDOWS, reason="the first release cannot write this store there: it renames over an open index")
 def test_a_released_store_becomes_the_first_node(tmp_path):
     run(released(), str(ROOT / "tests/data/stores/write.py"), str(tmp_path))
@@ -552,10 +558,10 @@ def test_a_released_store_becomes_the_first_node(tmp_path):
         write_whole(disk, str(name), [path.read_bytes()])
     cluster.jump((expected["written_ms"] - cluster.nodes["b"].clock.now_ms()) / 1000)
     single = open_client(tmp_path / "store", clock=cluster.nodes["b"].clock)
-    before = content(single), single.admin.list_groups(), single.admin.list_schedules()
+    before = content(single), groups_without_history(single), single.admin.list_schedules()
     single.close()
     client = cluster.start()
-    assert (content(client), client.admin.list_groups(), client.admin.list_schedules()) == before
+    assert (content(client), groups_without_history(client), client.admin.list_schedules()) == before
     cluster.check_agreement()
     cluster.close()
 

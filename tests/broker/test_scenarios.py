@@ -48,6 +48,8 @@ class Player:
             fields = {name: getattr(operation, name) for name in operation.__struct_fields__}
             if isinstance(operation, CreateQueue | CreateGroup):
                 fields.pop("config")
+            if fields.get("reason") == "":
+                del fields["reason"]
             text = " ".join(f"{name}={value}" for name, value in fields.items())
             lines.append(f"{type(operation).__name__} {text}".rstrip())
         for placed, batch in zip(entry.placed, entry.batches, strict=True):

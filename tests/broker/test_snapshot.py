@@ -25,7 +25,7 @@ def test_restored_and_replayed_states_are_the_same_bytes():
     restored = Engine(broker.contents, random.Random())
     restored.restore(state)
     assert restored.snapshot() == broker.replayed().snapshot() == state
-    assert restored.namespaces == {"default", "shop"}
+    assert restored.namespaces.keys() == {"default", "shop"}
     assert restored.queues["shop://b"].config == {"retention": "consumed"}
     assert restored.queues[QUEUE].partitions[0].visible == 10
     assert restored.group(QUEUE, "keys").config.order == "key"

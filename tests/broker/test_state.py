@@ -127,8 +127,9 @@ def test_memory_follows_what_is_open_not_the_backlog():
     broker = Broker()
     broker.send(*map(str, range(1_000)))
     group = broker.join()
+    broker.ack(group, broker.receive(group, 50)[0].lease_id)  # From here on, the group has books.
     before = len(broker.engine.snapshot())
-    for _ in range(20):
+    for _ in range(19):
         (lease,) = broker.receive(group, 50)
         broker.ack(group, lease.lease_id)
     assert len(broker.engine.snapshot()) <= before + 10

@@ -52,6 +52,7 @@ def decide_prepare(engine: Engine, now_ms: int, preparation: Preparation) -> Ent
     if len(state.waiting) >= engine.limits.max_prepared:
         text = f"{len(state.waiting):,} prepared messages are waiting for a commit or rollback, which is the limit"
         raise error(Code.STORAGE_SERVICE_BUSY, text, next_step="Commit or roll back some: see `oms transaction list`")
+    engine.check_room(outgoing.destination, outgoing.batch.count)
     draft = Draft(engine, engine.limits, now_ms)
     draft.admit(outgoing)
     draft.check_partition(outgoing.destination, outgoing.partition)

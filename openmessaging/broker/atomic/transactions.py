@@ -6,21 +6,24 @@ before the entry is durable.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
 from openmessaging.broker.atomic.idempotent import Place
 from openmessaging.broker.draft import Draft
 from openmessaging.broker.entry import Entry, OpenProducer, RecordDeduplication, Settle
-from openmessaging.broker.group import HeldLease, held_ranges
+from openmessaging.broker.group import held_ranges
 from openmessaging.broker.routes.state import passed
 from openmessaging.broker.state import State
 from openmessaging.model.batch import PRODUCER_BITS, parse_header
 from openmessaging.model.driver.routing import RouteResult
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.spi import OutgoingBatch
+
+if TYPE_CHECKING:
+    from openmessaging.broker.engine import Engine
 
 MAX_METADATA = 256
 _FORGOTTEN_AT_ONCE = 1_000
@@ -45,36 +48,51 @@ class Decision(NamedTuple):
 
 def commit(
     draft: Draft,
-    state: State,
+    engine: Engine,
     batches: Sequence[OutgoingBatch],
     settled: Sequence[Settled],
-    held: Callable[[int, int], HeldLease],
 ) -> Decision:
     """Place the batches and settle the messages, ignoring duplicates of either.
+
+    A full queue never keeps a consumer from settling. Only a route has to wait for room, and it expects that.
 
     Raises as `Engine.decide_send` and `passed`; `Code.BAD_PARAMETER` as `Engine.decide_ack`, and for a lease past its
     deadline even before a tick has ended it: a commit must guarantee that no other consumer got the message.
     """
-    known = [_send(draft, state, outgoing) for outgoing in batches]
-    _limit_forgetting(draft, state)
+    known = [_send(draft, engine, outgoing) for outgoing in batches]
+    if engine.gauges:
+        _check_room(engine, [each for each, place in zip(batches, known, strict=True) if place is None], settled)
+    _limit_forgetting(draft, engine)
 
     wanted: dict[tuple[int, int], list[int] | None] = {}
     for group_id, lease_id, offsets, passage in settled:
         if passage is not None:
-            draft.operations.append(passed(state, group_id, passage))
+            draft.operations.append(passed(engine, group_id, passage))
         so_far = wanted.setdefault((group_id, lease_id), [])
         if offsets is None or so_far is None:
             wanted[group_id, lease_id] = None
         else:
             so_far.extend(offsets)
     for (group_id, lease_id), each in wanted.items():
-        lease = held(group_id, lease_id)
+        lease = engine.held(group_id, lease_id)
         if lease.deadline_ms <= draft.now_ms:
             text = f"the receipt (lease {lease_id}) expired {draft.now_ms - lease.deadline_ms} ms ago"
             step = "Nothing was done: handle the message when it comes again, or ask for a longer invisible time"
             raise error(Code.BAD_PARAMETER, text, next_step=step, field="receipt")
         draft.operations.append(Settle(lease_id, None if each is None else held_ranges(lease, each)))
     return Decision(draft.entry(), known)
+
+
+def _check_room(engine: Engine, batches: Sequence[OutgoingBatch], settled: Sequence[Settled]) -> None:
+    source = None
+    for each in settled:
+        group = engine.groups.get(each.group_id)
+        if group is None or not group.is_route:
+            return
+        source = group.queue
+
+    for outgoing in batches:
+        engine.check_room(outgoing.destination, outgoing.batch.count, source)
 
 
 def open_producer(state: State, now_ms: int, name: str, drawn: float) -> Entry:

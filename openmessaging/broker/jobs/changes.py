@@ -8,6 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.broker import full_disk
+from openmessaging.broker.books import SETTLED
 from openmessaging.broker.draft import Draft, original
 from openmessaging.broker.entry import CreateGroup, Skip
 from openmessaging.broker.full_disk import Write
@@ -49,7 +50,7 @@ def enqueue(
 ) -> str | None:
     """Store batches, or return the job that holds their unique key.
 
-    Raises KeyLocked, and `Code.DESTINATION_ALREADY_EXISTS` for an id in use.
+    Raises KeyLocked, `Code.DESTINATION_ALREADY_EXISTS` for an id in use, and as `Engine.check_room`.
     """
     draft = _draft(runner, index)
     for job_id in conditions.ids:
@@ -63,10 +64,12 @@ def enqueue(
         return holder.id
 
     if batches:
+        lets_job_run = exchanges_keys(index.queues.stem + NOTES, batches, conditions)
         for batch in batches:
+            if not lets_job_run:
+                runner.engine.check_room(batch.destination, batch.batch.count)
             draft.send(batch)
 
-        lets_job_run = exchanges_keys(index.queues.stem + NOTES, batches, conditions)
         runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME if lets_job_run else None)
     return None
 
@@ -304,4 +307,5 @@ def _settle_letters(runner: Runner, draft: Draft, queues: JobQueues, job: Indexe
         if unsettled.is_leased:
             text = f"a redrive holds the dead letter of the job {job.id}"
             raise error(Code.STORAGE_SERVICE_BUSY, text, next_step="Try again when it has ended")
-        draft.operations.append(Skip(group_id, letter.partition_id, [(letter.offset, letter.offset + 1)]))
+        offsets = [(letter.offset, letter.offset + 1)]
+        draft.operations.append(Skip(group_id, letter.partition_id, offsets, reason=SETTLED))

@@ -15,6 +15,7 @@ from openmessaging.broker.state import State
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.model import dead_letter
 from openmessaging.model.batch import KEYED, encode, encode_shared
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.call import JOIN, TASK, job_id_of, redrives_of, task_name_of
 from openmessaging.model.jobs.records import CANCELLATIONS, NO_TIME, NOTES, STATES, Report, new_record, subject_of
@@ -266,5 +267,5 @@ def purge_tables(state: State, queue_name: str) -> list[Trim]:
         queues = JobQueues(state, name, group)
         for table in (queues.notes, queues.cancellations):
             if table:
-                trims += [Trim(each.id, each.visible) for each in table.partitions]
+                trims += [Trim(each.id, each.visible, DropReason.TRIMMED) for each in table.partitions]
     return trims

@@ -23,6 +23,7 @@ from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.states import LIVE, IndexedJob, Pointer, Status, is_in_queue, still_unsettled
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
 from openmessaging.model.jobs.call import read_call_or_empty, task_name_of
 from openmessaging.model.jobs.operations import LARGEST_PAGE, WithdrawnJob
@@ -77,8 +78,8 @@ class _Step:
         self._size_bytes = 0
 
         self._records: list[Record] = []
-        self._removed: defaultdict[int, list[int]] = defaultdict(list)
-        """The offsets of the messages of withdrawn jobs, by partition id."""
+        self._removed: defaultdict[tuple[int, DropReason], list[int]] = defaultdict(list)
+        """The offsets of the messages of withdrawn jobs, by partition id and reason."""
         self._deleted_notes: list[str] = []
         self._marked: list[str] = []
         self._unmarked: list[str] = []
@@ -160,8 +161,9 @@ class _Step:
 
     def _end(self, withdrawal: WithdrawnJob, job: IndexedJob, messages: list[Pointer]) -> None:
         self._ended.add(job.id)
+        reason = DropReason.CANCELLED if withdrawal.state is JobState.CANCELLED else DropReason.EXPIRED
         for each in messages:
-            self._removed[each.partition_id].append(each.offset)
+            self._removed[each.partition_id, reason].append(each.offset)
 
         for batch in withdrawal.batches:
             self._draft.send(batch, sole_group(self._draft, self._queues, batch))
@@ -208,11 +210,11 @@ class _Step:
         queues.set_cancelled(draft, self._marked, True)
         queues.set_cancelled(draft, self._unmarked, False)
 
-        for partition_id, offsets in self._removed.items():
+        for (partition_id, reason), offsets in self._removed.items():
             if isinstance(self._partitions[partition_id], DelayedPartition):
-                draft.operations.append(Leave(partition_id, offsets))
+                draft.operations.append(Leave(partition_id, offsets, reason))
             elif group is not None:
-                draft.operations.append(Skip(group.id, partition_id, ranges.from_offsets(offsets)))
+                draft.operations.append(Skip(group.id, partition_id, ranges.from_offsets(offsets), reason=reason))
 
         if draft.operations or self._records:
             self._runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)

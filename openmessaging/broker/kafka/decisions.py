@@ -70,7 +70,10 @@ def _check_count(engine: Engine, count: int, least: int) -> None:
 
 
 def produce(engine: Engine, now_ms: int, partition: Partition, sent: Header, batch: Batch) -> tuple[Entry | None, int]:
-    """Append a batch; return the entry (None for a duplicate) and the batch's offset. Raises KafkaError."""
+    """Append a batch; return the entry (None for a duplicate) and the batch's offset.
+
+    Raises KafkaError, and as `Engine.check_room`.
+    """
     operations = []
     transactions.check_batch(engine, partition, sent)
     if sent.producer_id >= 0:
@@ -84,6 +87,8 @@ def produce(engine: Engine, now_ms: int, partition: Partition, sent: Header, bat
                 raise KafkaError(Error.OUT_OF_ORDER_SEQUENCE_NUMBER, reason)
             return None, offset
         operations.append(numbers)
+
+    engine.check_room(partition.queue.name, batch.count)
     return Entry(now_ms, operations, [Placed(partition.id, partition.end, batch.count, now_ms)], [batch]), partition.end
 
 

@@ -8,24 +8,25 @@ from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import CountHoles, Entry, Trim
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
+from openmessaging.model.driver.accounting import DropReason
 
 _STEP = 1_000
 """Messages that are counted while the store's lock is held."""
 
 
-def trim(runner: Runner, starts: Mapping[Partition, int]) -> None:
-    """Move the starts of partitions, and wait for the disk.
+def trim(runner: Runner, starts: Mapping[Partition, int], reason: DropReason) -> None:
+    """Move the starts of partitions, and wait for the disk. Unsettled messages are counted under `reason`.
 
     Raises `Code.STORAGE_SERVICE_ERROR`, `Code.SERVICE_NOT_AVAILABLE`.
     """
-    while not _try_trim(runner, starts):
+    while not _try_trim(runner, starts, reason):
         pass
     runner.flush()  # another caller's trim may be pending, and the index must not get ahead of the log
     for partition, start in starts.items():
         runner.indexes.trim(partition.id, start)
 
 
-def _try_trim(runner: Runner, starts: Mapping[Partition, int]) -> bool:
+def _try_trim(runner: Runner, starts: Mapping[Partition, int], reason: DropReason) -> bool:
     """Trim, unless a partition is trimmed or compacted while its holes are counted."""
     before = [(each.start, each.generation) for each in starts]
     holes = [
@@ -38,7 +39,7 @@ def _try_trim(runner: Runner, starts: Mapping[Partition, int]) -> bool:
     def decide(_: Engine, now_ms: int) -> Entry | None:
         nonlocal unchanged
         unchanged = before == [(each.start, each.generation) for each in starts]
-        trims = [Trim(partition.id, start) for partition, start in starts.items() if start > partition.start]
+        trims = [Trim(partition.id, start, reason) for partition, start in starts.items() if start > partition.start]
         return Entry(now_ms, [*trims, *holes]) if unchanged else None
 
     runner.change(decide)

@@ -19,6 +19,7 @@ from openmessaging.broker.entry import Entry
 from openmessaging.broker.maintenance.compaction import Compactor
 from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.gil_yield import GilYield
+from openmessaging.broker.maintenance.loss_log import LossLog
 from openmessaging.broker.maintenance.reclaim import Reclaimer
 from openmessaging.broker.maintenance.rewrite import segment_bytes
 from openmessaging.broker.maintenance.writeback import Writeback
@@ -92,6 +93,7 @@ class Maintenance:
         self.reclaimer = Reclaimer(runner, self._gil_yield, self._release)
         self.compactor = Compactor(runner, self._gil_yield)
         self._writeback = Writeback(runner)
+        self._loss_log = LossLog(runner)
         self.router = Router(runner)
         self._wake = runner.maintenance_due
         self._stopping = False
@@ -136,6 +138,7 @@ class Maintenance:
             self._thread.join()
         self.reclaimer.stop()
         self.compactor.stop()
+        self._loss_log.write(everything=True)
         if self.disk_log is not None:
             self.disk_log.stop()
 
@@ -275,6 +278,7 @@ class Maintenance:
     def _do_periodic_work(self) -> None:
         runner = self._runner
         self.on_round()
+        self._loss_log.write()
         merge_timers(runner.engine.timers, runner.lock, runner.clock)
         grown = runner.storage.max_position() - self._snapshot_position
         entries = runner.storage.max_index() - self._snapshot_index

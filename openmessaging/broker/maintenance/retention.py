@@ -8,6 +8,7 @@ from openmessaging.broker.kafka import trimming
 from openmessaging.broker.maintenance.steps import Steps, cost
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
+from openmessaging.model.driver.accounting import DropReason
 
 EXPIRE_INTERVAL = 60.0
 """Seconds between checks while no segment fills up."""
@@ -43,7 +44,7 @@ class Retention:
             yield cost(messages=100)
         # A partition with a running pass waits for the next round, or the pass would have to begin again.
         if ready := {each: start for each, start in starts.items() if each.id not in runner.rewriting}:
-            trimming.trim(runner, ready)
+            trimming.trim(runner, ready, DropReason.RETENTION)
         self._check_at, self._segment = check_at if ready == starts else 0.0, segment
 
     def _expired_before(self, partition: Partition) -> int:

@@ -30,6 +30,7 @@ from openmessaging.model.batch import (
     thin,
 )
 from openmessaging.model.batch import decode as decode_batch
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka import stored as kafka
 from openmessaging.model.message import Record
@@ -242,7 +243,8 @@ class Rewrite(ABC):
             elif partition.queue.groups:
                 start = max(min(start, partition.consumed_before()), self._start)
             done = Compact(partition.id, self._number, self._end, self._end - start - self._kept, self._first_index)
-            runner.stage_locked(Entry(runner.clock.now_ms(), [Trim(partition.id, start), done]))
+            trim = Trim(partition.id, start, DropReason.COMPACTED)
+            runner.stage_locked(Entry(runner.clock.now_ms(), [trim, done]))
         runner.flush()
         runner.indexes.replace(self._new, self._end)
         partition.indexed = self._number

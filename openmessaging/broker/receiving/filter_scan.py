@@ -14,6 +14,7 @@ from openmessaging.broker.entry import Select, Skip
 from openmessaging.broker.group import HeldLease
 from openmessaging.broker.receiving import reserved
 from openmessaging.filters import Condition
+from openmessaging.model.driver.accounting import DropReason
 
 if TYPE_CHECKING:
     from typing import Any
@@ -117,6 +118,8 @@ def apply_select(state: State, operation: Select, now_ms: int) -> None:
     """Advance a group past the scanned messages and lease the matches."""
     group = state.groups[operation.group_id]
     cursor = group.by_partition[operation.partition_id]
+    missed = operation.end - cursor.next - ranges.size(operation.found)
+    state.record_departures(cursor.partition, group, missed, DropReason.FILTERED)
     cursor.deliver(cursor.next, operation.end)
     if operation.lease_id:
         state.next_lease_id = operation.lease_id + 1
@@ -144,10 +147,15 @@ def apply_skip(state: State, operation: Skip, _: int) -> None:
     cursor = group.by_partition[operation.partition_id]
     if operation.reserved is not None:
         reserved.add(cursor.partition.reserved, *operation.reserved, group.name)
+
+    before = cursor.unsettled()
     for start, end in operation.ranges:
         cursor.skip(start, end)
         if cursor.keys is not None:
             cursor.keys.skipped(start, end)
+
+    reason = operation.reason or DropReason.FILTERED
+    state.record_departures(cursor.partition, group, before - cursor.unsettled(), reason)
     state.woken.add(group.id)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from openmessaging.broker import backlog
 from openmessaging.broker.contents import runs
 from openmessaging.broker.draft import Draft, check_keys, no_partition, queue_named
 from openmessaging.broker.entry import AdvanceCopy, CreateCopy, EndCopy, Entry
@@ -55,10 +56,13 @@ def advance(draft: Draft, state: State, contents: Contents, name: str, max_messa
 
     Messages keep key, properties, id, priority and order; damaged ones are skipped. Partition `n` maps to `n` modulo
     the target's partition count. Raises `Code.DESTINATION_NOT_FOUND` for a missing copy or queue, `Code.BAD_PARAMETER`
-    for a message without a key if the target is compacted.
+    for a message without a key if the target is compacted, and as `backlog.check_room` while the target is full.
     """
     copy = copy_named(state, name)
     source, target = queue_named(state, copy.source), queue_named(state, copy.target)
+    if copy.info.left:
+        max_messages = backlog.room_for(state, contents, [target.name], max_messages)
+
     room = BATCH_BYTES
     for number, (at, end) in enumerate(zip(copy.positions, copy.ends, strict=True)):
         if at >= end:

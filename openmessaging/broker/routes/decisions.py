@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from openmessaging.broker import ranges
+from openmessaging.broker import backlog, ranges
 from openmessaging.broker.draft import Draft
 from openmessaging.broker.engine import Bound
 from openmessaging.broker.entry import (
@@ -127,8 +127,12 @@ def describe(engine: Engine, route: StoredRoute) -> RouteInfo:
 def decide_step(engine: Engine, route: StoredRoute, now_ms: int, bound: Bound, messages: int) -> Entry:
     """Route up to `messages` messages; no operation if there are none.
 
-    Raises `Code.STORAGE_SERVICE_ERROR` for damage in the log.
+    Raises `Code.STORAGE_SERVICE_ERROR` for damage in the log, and as `backlog.check_room` while a target is full.
     """
+    group = engine.groups[route.group_id]
+    if engine.gauges and group.may_have_more():
+        messages = backlog.room_for(engine, engine.contents, route.definition.targets, messages, group.queue)
+
     step = _Step(engine, route, now_ms, messages, bound)
     step.run()
     if step.forwarding.bytes > MAX_ENTRY_BYTES and messages > 1:

@@ -1,6 +1,6 @@
 """Runs a store's routes, except those with functions, on the maintenance thread.
 
-A route that fails (full disk, damage) is retried shortly and does not block the others.
+A route that fails (full disk, full target, damage) is retried shortly and does not block the others.
 """
 
 from __future__ import annotations

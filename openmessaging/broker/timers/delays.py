@@ -13,6 +13,7 @@ from openmessaging.broker.draft import Draft, batches, original, queue_named
 from openmessaging.broker.entry import Entry, Leave, Placed
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.model.batch import HEADER, OWN_IDS, BatchHeader, decode, is_whole, size_of, with_own
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.message import Record
 from openmessaging.model.spi import DelayedInfo
@@ -92,7 +93,7 @@ def decide_cancel(engine: Engine, now_ms: int, name: str, message_id: str) -> En
     Raises `Code.DESTINATION_NOT_FOUND` for a missing queue, `Code.BAD_PARAMETER` for an invalid id.
     """
     found = _find(engine, name, message_id)
-    return None if found is None else Entry(now_ms, (Leave(found[0].id, [found[1]]),))
+    return None if found is None else Entry(now_ms, (Leave(found[0].id, [found[1]], DropReason.CANCELLED),))
 
 
 def decide_reschedule(engine: Engine, now_ms: int, name: str, message_id: str, new_due_ms: int) -> Entry | None:

@@ -150,6 +150,7 @@ def fire(engine: Engine, draft: Draft) -> None:
         if room <= 0:
             break
         try:
+            engine.check_room(schedule.spec.queue, 0)
             room -= _occur(draft, schedule, room)
         except OMSRuntimeException as failure:
             engine.timetable.defer(schedule.spec.name, draft.now_ms + RETRY_MS, str(failure))

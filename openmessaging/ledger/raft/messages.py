@@ -9,7 +9,7 @@ import msgspec
 
 UNKNOWN = -2
 """In place of an index, where -1 would mean the empty log."""
-REVISION = 1
+REVISION = 2
 """Goes up with each release that reads entries which the one before it cannot."""
 
 

@@ -27,7 +27,7 @@ class DropReason(StrEnum):
     UNRECORDED = "unrecorded"
     """A release up to 0.5 deleted them, by retention or by a purge. It did not record which."""
     CANCELLED = "cancelled"
-    """They were delayed messages or waiting jobs, and someone cancelled them."""
+    """They were delayed messages or waiting jobs, and someone cancelled them before their delivery."""
     FILTERED = "filtered"
     """They did not match the group's filter, or were meant for another group."""
     COMPACTED = "compacted"
@@ -35,7 +35,9 @@ class DropReason(StrEnum):
     ABORTED = "aborted"
     """Their Kafka transaction was aborted. The marker that ends any such transaction counts as one, too."""
     UNSUBSCRIBED = "unsubscribed"
-    """They were waiting for a broadcast consumer when it stopped."""
+    """No consumer was subscribed to them. A broadcast consumer had stopped or not started yet, or the first group of a
+    queue that keeps its messages started behind them.
+    """
     TRIMMED = "trimmed"
     """Retention deleted them from a queue that keeps its messages for readers without a group."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Literal
 
 import msgspec
@@ -125,6 +126,15 @@ class NamespaceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Its queues refuse new messages while together they have this many that are waiting, delayed or in flight."""
     max_backlog_bytes: int | None = None
     """Its queues refuse new messages while those that are waiting, delayed or in flight take this many bytes."""
+
+
+BACKLOG_LIMITS = ("max_backlog", "max_backlog_bytes")
+"""The settings that limit the backlog of a queue or a namespace."""
+
+
+def has_backlog_limits(config: Mapping[str, object]) -> bool:
+    """Return whether the settings of a queue or a namespace limit its backlog."""
+    return any(config.get(name) is not None for name in BACKLOG_LIMITS)
 
 
 NATIVE_SETTINGS = frozenset(("kafka", "nats", "pulsar", "rabbitmq", "redis", "rocketmq"))

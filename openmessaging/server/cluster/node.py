@@ -47,6 +47,10 @@ _REPORT_INTERVAL = 0.25
 """Seconds between looks at what raises no event: the members' health, and a transfer that was given up."""
 _UNFIT_TO_LEAD = frozenset(("low", "full", "gone", "failed"))
 """Reasons for not being ready that another leader would not have. A late event loop comes with the load."""
+_TASK_LIMITS_REVISION = 1
+"""The first `REVISION` that can store the limits of tasks."""
+_BACKLOG_LIMITS_REVISION = 2
+"""The first that can store the limits on a backlog."""
 
 
 class ClusterNode(Node):
@@ -170,7 +174,8 @@ class ClusterNode(Node):
             store.maintenance.disk_log.stop()
         driver = BlockingEmbeddedDriver(store, lambda: None)
         driver.outdated_nodes = store.maintenance.reclaimer.retention.outdated_nodes = self.outdated_nodes
-        driver.nodes_without_limits = self._nodes_without_limits
+        driver.nodes_without_limits = partial(self._nodes_before, _TASK_LIMITS_REVISION)
+        driver.nodes_without_backlog_limits = partial(self._nodes_before, _BACKLOG_LIMITS_REVISION)
         return EmbeddedDriver(driver)
 
     def outdated_nodes(self) -> list[str]:
@@ -179,11 +184,12 @@ class ClusterNode(Node):
         with replica.lock:
             return sorted(node for node, progress in replica.core.progress.items() if progress.outdated)
 
-    def _nodes_without_limits(self) -> list[str]:
-        """Return the followers that are known to run a release before 0.5.0, which cannot store task limits."""
+    def _nodes_before(self, revision: int) -> list[str]:
+        """Return the followers that are known to run a release before the one with a revision."""
         replica = self.leadership.replica
         with replica.lock:
-            return sorted(node for node, progress in replica.core.progress.items() if progress.revision == 0)
+            revisions = {node: progress.revision for node, progress in replica.core.progress.items()}
+        return sorted(node for node, found in revisions.items() if found is not None and found < revision)
 
     async def _switch_to(self, driver: Driver) -> None:
         """Drop the clients and the caches of the previous driver: another leader may have changed anything."""

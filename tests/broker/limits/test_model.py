@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from openmessaging.broker import ranges
-from openmessaging.broker.entry import NEWEST_FORMAT, CountStarts, Entry, SetBack
+from openmessaging.broker.entry import TASK_LIMIT_FORMAT, CountStarts, Entry, SetBack
 from openmessaging.broker.limits import claims, lanes, turns
 from openmessaging.broker.limits.declaring import decide_declare
 from openmessaging.model.jobs.call import KEY, TASK
@@ -116,7 +116,7 @@ class History:
         for _ in range(1_000):
             operations = self.broker.receive(self.group, wanted, bound)
             if CountStarts in map(type, operations):
-                assert self.broker.log[-1][0] == NEWEST_FORMAT
+                assert self.broker.log[-1][0] == TASK_LIMIT_FORMAT
             leases = Entry(0, operations).leases()
             if leases or not operations:
                 return leases

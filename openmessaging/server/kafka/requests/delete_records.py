@@ -8,6 +8,7 @@ from __future__ import annotations
 from openmessaging.broker.kafka.trimming import trim
 from openmessaging.broker.queue import Partition
 from openmessaging.endpoint.security.grants import Action
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import settings
@@ -35,4 +36,4 @@ def _trim(client: Client, partition: Partition, start: int) -> None:
         raise KafkaError(Error.POLICY_VIOLATION, f"{partition.queue.name} is compacted. Delete keys with tombstones")
     if not 0 <= start <= partition.high_watermark:
         raise KafkaError(Error.OFFSET_OUT_OF_RANGE)
-    trim(client.topics.runner, {partition: min(start, partition.visible)})
+    trim(client.topics.runner, {partition: min(start, partition.visible)}, DropReason.PURGED)
