@@ -31,17 +31,20 @@ def command(listen: tuple[str, int], read_only: bool, url: str | None, as_json: 
 
     Pass the app's URL as --url, and set OMS_EMULATE to the features that the app emulates. Visitors act with this
     command's account. If OMS_DASHBOARD_TOKEN is set, visitors must sign in with that token. The token is required on an
-    address that other machines can reach.
+    address that other machines can reach. Each change is logged to standard error.
     """
     asyncio.run(_serve(listen, read_only, url, as_json))
 
 
 async def _serve(listen: tuple[str, int], read_only: bool, url: str | None, as_json: bool) -> None:
     try:
+        from openmessaging.server.logs import LogSection, configure
         from openmessaging.server.standalone import TOKEN, dashboard
     except ImportError as cause:
         step = 'Install it: pip install "openmessaging[http]"'
         raise bad_argument(f"HTTP is not installed here ({cause})", next_step=step) from cause
+
+    configure(LogSection())  # This shows the audit log.
     where, attributes, emulate = connection(url, create=False)
     attributes.pop(IF_OWNER, None)  # it also sends, as a server does
     with StopSignals() as signals:

@@ -10,6 +10,7 @@ from openmessaging.app.application import App
 from openmessaging.app.scope import AppScope
 from openmessaging.app.sender import Connection
 from openmessaging.dashboard.confinement import Confinement
+from openmessaging.endpoint.security import Identity
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Driver
 from openmessaging.server.client_app import SAFE_METHODS, ClientApplication
@@ -23,6 +24,7 @@ from openmessaging.tasks.client import JobClient
 
 Check = Callable[[Any], Any]
 """A site's function of its own request."""
+_UNKNOWN = "unknown"
 
 
 class Reply(NamedTuple):
@@ -31,6 +33,14 @@ class Reply(NamedTuple):
     status: int
     headers: dict[str, str]
     body: bytes
+
+
+class Visitor(NamedTuple):
+    """Who has sent a request, as the site knows them."""
+
+    name: object
+    """What `visitor` has returned. It is only asked for a change."""
+    address: str | None
 
 
 class _Mounted(ClientApplication):
@@ -45,7 +55,7 @@ class _Mounted(ClientApplication):
     def _routes(self, has_messages: bool) -> list[Route]:
         return [self._confinement.confined(route) for route in super()._routes(has_messages)]
 
-    def check_visitor(self, request: Request, public: bool) -> None:  # noqa: ARG002 - the site has checked all routes
+    def admit(self, request: Request, public: bool) -> Identity:  # noqa: ARG002 - the site has checked all routes
         """Refuse what another site's page may have sent with the visitor's cookies."""
         self._site.check(request.method, request.path, request.headers, users=True)
 
@@ -54,13 +64,17 @@ class _Mounted(ClientApplication):
             step = "Send the header X-Requested-With, with any value"
             raise error(Code.FORBIDDEN, "this request may come from another site's form", next_step=step)
 
+        visitor: Identity = request.identity
+        return visitor
+
 
 class Gateway:
     """Answers the requests that a framework's adapter has checked with `allow` and `read_only`."""
 
-    def __init__(self, app: App, allow: Check, read_only: Check) -> None:
+    def __init__(self, app: App, allow: Check, read_only: Check, visitor: Check | None) -> None:
         self.allow = allow
         self.read_only = read_only
+        self.visitor = visitor
         self.app = app
         self._applications: dict[bool, tuple[JobClient, _Mounted]] = {}
 
@@ -107,7 +121,9 @@ def refusal() -> Reply:
     return _reply(problem(error(Code.FORBIDDEN, text, next_step="Sign in to the site, and reload the page")))
 
 
-def new_request(method: str, path: str, query: str, headers: Mapping[str, str], content: bytes) -> Request:
+def new_request(
+    method: str, path: str, query: str, headers: Mapping[str, str], content: bytes, visitor: Visitor
+) -> Request:
     """Build a request. `path` is the part after the prefix, which the site has decoded once.
 
     A slash in a queue's name would not survive that, so the page encodes names twice.
@@ -117,7 +133,12 @@ def new_request(method: str, path: str, query: str, headers: Mapping[str, str], 
     body.end()
 
     target = f"/{quote(path, safe='/%', errors='replace')}?{query}"
-    return Request(method, target, {name.lower(): value for name, value in headers.items()}, body, "", "http")
+    address = visitor.address or _UNKNOWN
+    request = Request(method, target, {name.lower(): value for name, value in headers.items()}, body, address, "http")
+
+    name = _UNKNOWN if visitor.name in (None, "") else str(visitor.name)
+    request.identity = Identity(name, "site", peer=address, everything=True)
+    return request
 
 
 def _reply(response: Response) -> Reply:

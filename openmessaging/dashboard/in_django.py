@@ -11,7 +11,17 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import URLPattern, path
 from django.views.decorators.csrf import csrf_exempt
 
-from openmessaging.dashboard.gateway import Check, Gateway, Reply, is_allowed, is_read_only, new_request, refusal
+from openmessaging.dashboard.gateway import (
+    Check,
+    Gateway,
+    Reply,
+    Visitor,
+    is_allowed,
+    is_read_only,
+    new_request,
+    refusal,
+)
+from openmessaging.server.client_app import SAFE_METHODS
 
 _PAGES = ("", "ui", "ui/")
 
@@ -26,7 +36,8 @@ def url_patterns(gateway: Gateway) -> list[URLPattern]:
         _discover_tasks(gateway)
         read_only = is_read_only(_ask(gateway.read_only, request))
         headers = {**request.headers, "Host": request.get_host()}
-        forwarded = new_request(request.method or "", rest, request.META.get("QUERY_STRING", ""), headers, request.body)
+        query = request.META.get("QUERY_STRING", "")
+        forwarded = new_request(request.method or "", rest, query, headers, request.body, _visitor(gateway, request))
         return _response(gateway.respond_sync(forwarded, read_only))
 
     view = csrf_exempt(dashboard)  # The gateway checks where each request comes from, and needs no token for that.
@@ -39,6 +50,17 @@ def _discover_tasks(gateway: Gateway) -> None:
     registry = sys.modules.get("openmessaging.django.registry")
     if registry is not None:
         registry.discover_tasks_of(gateway.app)
+
+
+def _visitor(gateway: Gateway, request: HttpRequest) -> Visitor:
+    name = None if request.method in SAFE_METHODS else _ask(gateway.visitor or _user_name, request)
+    return Visitor(name, request.META.get("REMOTE_ADDR"))
+
+
+def _user_name(request: HttpRequest) -> str | None:
+    if hasattr(request, "user") and request.user.is_authenticated:
+        return str(request.user.get_username())
+    return None
 
 
 def _ask(check: Check, request: HttpRequest) -> object:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from inspect import isawaitable
 
 from starlette.concurrency import run_in_threadpool
@@ -9,7 +10,17 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from openmessaging.dashboard.gateway import Check, Gateway, Reply, is_allowed, is_read_only, new_request, refusal
+from openmessaging.dashboard.gateway import (
+    Check,
+    Gateway,
+    Reply,
+    Visitor,
+    is_allowed,
+    is_read_only,
+    new_request,
+    refusal,
+)
+from openmessaging.server.client_app import SAFE_METHODS
 from openmessaging.server.http.protocol.router import MAX_JSON_BYTES
 
 
@@ -30,8 +41,22 @@ async def _respond(gateway: Gateway, request: Request) -> Reply:
 
     read_only = is_read_only(await _ask(gateway.read_only, request))
     query = request.scope["query_string"].decode("latin-1")
-    forwarded = new_request(request.method, _path_of(request.scope), query, request.headers, await _body_of(request))
+    body = await _body_of(request)
+    visitor = await _visitor(gateway, request)
+    forwarded = new_request(request.method, _path_of(request.scope), query, request.headers, body, visitor)
     return await gateway.respond(forwarded, read_only)
+
+
+async def _visitor(gateway: Gateway, request: Request) -> Visitor:
+    name = None if request.method in SAFE_METHODS else await _ask(gateway.visitor or _user_name, request)
+    return Visitor(name, request.client.host if request.client else None)
+
+
+def _user_name(request: Request) -> object:
+    """Return the name of the user that `AuthenticationMiddleware` has found. A site's own class may have none."""
+    with suppress(KeyError, AttributeError, NotImplementedError):
+        return request.scope["user"].display_name
+    return None
 
 
 async def _ask(check: Check, request: Request) -> object:

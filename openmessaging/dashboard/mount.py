@@ -28,6 +28,8 @@ class Dashboard:
             as a mistake.
         read_only: Whether changes are refused and their buttons hidden. Give a function to decide that for each
             request. Default: False.
+        visitor: A function that gets the request of a change, and returns the visitor's name or id for the logger
+            `openmessaging.audit`. It may be async. Default: the name of the framework's `request.user`.
 
     Raises:
         OMSRuntimeException: An argument has the wrong type (`ErrorKind.BAD_ARGUMENT`).
@@ -39,6 +41,7 @@ class Dashboard:
         *,
         allow: Callable[[Any], bool | Awaitable[bool]],
         read_only: bool | Callable[[Any], bool | Awaitable[bool]] = False,
+        visitor: Callable[[Any], object] | None = None,
     ) -> None:
         if not isinstance(app, App):
             step = 'Give your oms.App. With django.tasks, that is task_backends["default"].app'
@@ -49,8 +52,11 @@ class Dashboard:
         if not callable(read_only) and not isinstance(read_only, bool):
             step = "Give True, False, or a function of the request"
             raise bad_argument(f"invalid read_only: {read_only!r}", next_step=step, field="read_only")
+        if visitor is not None and not callable(visitor):
+            step = 'Write visitor=lambda request: request.session["user"]'
+            raise bad_argument("visitor must be a function", next_step=step, field="visitor")
 
-        self._gateway = Gateway(app, allow, read_only if callable(read_only) else lambda _: read_only)
+        self._gateway = Gateway(app, allow, read_only if callable(read_only) else lambda _: read_only, visitor)
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         """Answer a request as an ASGI application inside Starlette or FastAPI."""

@@ -25,6 +25,7 @@ from openmessaging.server.http.api import (
     timers,
 )
 from openmessaging.server.http.app import Application
+from openmessaging.server.http.audit import audited_route
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.server.http.protocol.router import Route
 from openmessaging.server.job_metrics import JobExporter
@@ -33,6 +34,8 @@ from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.store.queues import require_support
 
 SAFE_METHODS = ("GET", "HEAD")
+_WITHOUT_MESSAGES = {route.name for module in (queues, groups, browse) for route in module.ROUTES}
+"""The routes whose bodies hold only names and settings."""
 _ROOT = Route(method="GET", path="/", handler=ui.to_page, summary="To the dashboard", public=True)
 
 
@@ -55,7 +58,7 @@ class ClientApplication(Application):
 
         # A search counts on offsets without gaps, and a send on the partitions of our own brokers.
         has_messages = access_point.is_own and not self.is_mounted
-        super().__init__(node, self._routes(has_messages), node.config.http)
+        super().__init__(node, map(_audited, self._routes(has_messages)), node.config.http)
 
         optional = {
             "messages": has_messages,
@@ -65,21 +68,22 @@ class ClientApplication(Application):
         self.parts = ["jobs", "tasks", "errors", "workers", "queues", "dead-letters", *filter(optional.get, optional)]
         self.read_only = read_only
 
-    def check_visitor(self, request: Request, public: bool) -> None:
-        """Raise OMSSecurityException unless a request may be answered."""
+    def admit(self, request: Request, public: bool) -> Identity:
+        """Return the visitor whom the audit log names. Raises OMSSecurityException unless they may be answered."""
         raise NotImplementedError
 
     async def authenticate(self, request: Request, public: bool) -> None:
         """Admit a request.
 
-        Raises as `check_visitor`, and OMSSecurityException (`Code.FORBIDDEN`) for a change if read-only.
+        Raises as `admit`, and OMSSecurityException (`Code.FORBIDDEN`) for a change if read-only.
         """
-        self.check_visitor(request, public)
+        request.identity = self.admit(request, public)
         if self.read_only and request.method not in SAFE_METHODS:
+            operation = f"{request.method} {request.path:.200}"
+            self.node.security.audit.changed(request.identity, operation, "denied", reason="read-only")
             raise error(Code.FORBIDDEN, "this dashboard is read-only", next_step="Ask someone who may make changes")
 
         request.driver = self.node.driver
-        request.identity = Identity("local", "local", peer=request.client, everything=True)
 
     def _routes(self, has_messages: bool) -> list[Route]:
         modules = [job_enqueuing, jobs, job_selections, queues, groups, browse, timers, cluster, ui]
@@ -90,3 +94,11 @@ class ClientApplication(Application):
         if self.is_mounted:  # A site's staff must not be able to call any task with any arguments.
             return [route for route in routes if route.handler not in (job_enqueuing.enqueue, timers.put_schedule)]
         return routes
+
+
+def _audited(route: Route) -> Route:
+    """Have a route log its changes. The system's own log names only the account that all visitors share."""
+    logs_by_itself = route.tag == "jobs" and route.name != "enqueueJob"
+    if route.method in SAFE_METHODS or logs_by_itself:
+        return route
+    return audited_route(route, with_input=route.name in _WITHOUT_MESSAGES)

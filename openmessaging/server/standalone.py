@@ -6,6 +6,7 @@ import hmac
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from openmessaging.endpoint.security import Identity
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.runtime.aio.access_point import AccessPoint
@@ -25,17 +26,20 @@ class _Standalone(ClientApplication):
     token: str | None = None
     _site = Origins((), next_step=f"Open it as localhost. Behind a proxy, set {TOKEN} and pass the Host header on")
 
-    def check_visitor(self, request: Request, public: bool) -> None:
-        """Raise OMSSecurityException (`Code.UNAUTHORIZED`) without the token, and `Code.FORBIDDEN` for a cross-site
-        request."""
+    def admit(self, request: Request, public: bool) -> Identity:
+        """Return a visitor, who is known only by their address.
+
+        Raises OMSSecurityException: `Code.UNAUTHORIZED` without the token, `Code.FORBIDDEN` for a cross-site request.
+        """
         self._site.check(request.method, request.path, request.headers, users=self.token is not None)
         if self.token is None or public:
-            return
+            return Identity("local", "local", peer=request.client, everything=True)
 
         given = credentials_of(request).key.encode(errors="replace")
         if not hmac.compare_digest(given, self.token.encode(errors="replace")):
             step = f"Sign in with the value of {TOKEN}"
             raise error(Code.UNAUTHORIZED, "this dashboard needs its token", next_step=step)
+        return Identity("dashboard", "token", peer=request.client, everything=True)
 
 
 @asynccontextmanager

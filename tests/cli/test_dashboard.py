@@ -20,8 +20,10 @@ def started(oms_cli, *options):
 
 def stop(process):
     send_signal(process.pid, TERMINATE)
-    assert "Traceback" not in process.communicate(timeout=PATIENCE)[1]
+    log = process.communicate(timeout=PATIENCE)[1]
+    assert "Traceback" not in log
     assert process.returncode == 0
+    return log
 
 
 def test_on_a_directory_that_the_app_owns_and_after_its_end(oms_cli):
@@ -30,7 +32,7 @@ def test_on_a_directory_that_the_app_owns_and_after_its_end(oms_cli):
         assert http.startswith("http://127.0.0.1:")
         operate(http, shop)
     assert CLIENT.get(f"{http}/v1/jobs").json()["jobs"]
-    stop(process)
+    assert '"peer":"127.0.0.1","operation":"retryJob"' in stop(process)
 
 
 @pytest.mark.slow

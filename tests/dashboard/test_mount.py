@@ -1,5 +1,7 @@
 """The dashboard inside FastAPI and Django, without a browser."""
 
+import json
+import logging
 import re
 from types import ModuleType
 
@@ -11,6 +13,8 @@ from django.test import override_settings
 from django.urls import path
 from fastapi import FastAPI, HTTPException
 from fastapi.testclient import TestClient
+from starlette.authentication import AuthCredentials, AuthenticationBackend, SimpleUser
+from starlette.middleware.authentication import AuthenticationMiddleware
 
 import openmessaging as oms
 from openmessaging.dashboard import Dashboard
@@ -97,6 +101,67 @@ def test_read_only_refuses_every_change(mount):
     assert cancel_all(client, FROM_PAGE | {"admin": "yes"}).json()["changed"] == 1
 
 
+@pytest.fixture
+def audited(caplog):
+    """Returns the lines of the audit log since the last call, without their times and addresses."""
+    caplog.set_level(logging.INFO, "openmessaging.audit")
+
+    def lines():
+        found = [json.loads(each.message) for each in caplog.records if each.name == "openmessaging.audit"]
+        caplog.clear()
+        assert all(line.pop("time") and line.pop("peer") and line.pop("how") == "site" for line in found)
+        return found
+
+    return lines
+
+
+def test_the_audit_log_names_the_visitor_and_the_jobs(mount, shop, audited):
+    client = mount(
+        visitor=lambda request: request.headers["user"], read_only=lambda request: "guest" in request.headers
+    )
+    ann = FROM_PAGE | {"user": "ann"}
+    assert client.get("v1/jobs").status_code == 200
+    assert audited() == []
+
+    cancel_all(client, ann)
+    assert audited() == [{"user": "ann", "operation": "cancelJobs", "jobs": [shop.ids["waiting"]], "outcome": "done"}]
+
+    client.post("v1/job-retries", json={"ids": [shop.ids["done"], shop.ids["failed"]]}, headers=ann)
+    assert [line["jobs"] for line in audited()] == [[shop.ids["failed"]]]
+
+    client.post(f"v1/jobs/{shop.ids['retrying']}/run", headers=ann)
+    assert audited() == [{"user": "ann", "operation": "runJobNow", "job": shop.ids["retrying"], "outcome": "done"}]
+
+    client.post(f"v1/jobs/{shop.ids['done']}/cancel", headers=ann)
+    assert [(line["outcome"], line["reason"]) for line in audited()] == [
+        ("failed", f"the job {shop.ids['done']} is done")
+    ]
+
+    client.patch("v1/queues/tasks/groups/default", json={"paused": True}, headers=ann)
+    [line] = audited()
+    assert (line["user"], line["queue"], line["group"], line["given"]) == ("ann", "tasks", "default", {"paused": True})
+
+    client.post("v1/queues/theirs/purge", headers=ann)
+    cancel_all(client, FROM_PAGE | {"user": "bob", "guest": "yes"})
+    assert [(line["user"], line["outcome"]) for line in audited()] == [("ann", "failed"), ("bob", "denied")]
+
+
+def test_a_visitor_whom_the_site_does_not_name_is_unknown(mount, audited):
+    cancel_all(mount())
+    assert [line["user"] for line in audited()] == ["unknown"]
+
+
+def test_the_visitor_is_the_user_of_starlette_by_default(shop, audited):
+    class Everyone(AuthenticationBackend):
+        async def authenticate(self, _):
+            return AuthCredentials(), SimpleUser("ann")
+
+    client = in_fastapi(Dashboard(shop.app, allow=lambda _: True))
+    client.app.add_middleware(AuthenticationMiddleware, backend=Everyone())
+    cancel_all(client)
+    assert [line["user"] for line in audited()] == ["ann"]
+
+
 def test_requests_of_other_sites_are_refused(mount):
     client = mount()
     assert cancel_all(client, {}).status_code == 403
@@ -131,6 +196,8 @@ def test_it_is_never_open_by_omission():
     app = oms.App(memory())
     with pytest.raises(TypeError, match="allow"):
         Dashboard(app)
-    for options in ({"allow": None}, {"allow": True}, {"allow": bool, "read_only": None}):
+
+    no_function = {"allow": bool, "visitor": "ann"}
+    for options in ({"allow": None}, {"allow": True}, {"allow": bool, "read_only": None}, no_function):
         with pytest.raises(oms.OMSRuntimeException, match=list(options)[-1]):
             Dashboard(app, **options)

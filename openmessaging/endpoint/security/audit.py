@@ -1,7 +1,8 @@
 """The audit log: one JSON line per event, with user, operation, resource and outcome. It never contains secrets.
 
-Sign-ins, denials and administrative changes are always logged. Sending, receiving and browsing are logged once per
-identity and queue. Lines go to the configured file, or else to the logger `openmessaging.audit`.
+Sign-ins, denials, administrative changes and changes to jobs over HTTP are always logged. Sending, receiving and
+browsing are logged once per identity and queue. Lines go to the configured file, or else to the logger
+`openmessaging.audit`.
 """
 
 from __future__ import annotations
@@ -80,6 +81,11 @@ class Audit:
                 operation, identity.name, identity.how, identity.peer, "denied", action=_word(action), resource=resource
             )
 
+    def changed(self, identity: Identity, operation: str, outcome: str, **facts: Any) -> None:
+        """Log how a change has ended: `done`, `denied` or `failed`. What has changed any `jobs` is never left out."""
+        if outcome == "done" or facts.get("jobs") or self._has_room():
+            self._write(operation, identity.name, identity.how, identity.peer, outcome, **facts)
+
     def server_event(self, what: str, **facts: Any) -> None:
         """Log an action of the server itself, such as reloading users or certificates or disconnecting a client."""
         self._write(what, "", "server", "", "done", **facts)
@@ -100,7 +106,7 @@ class Audit:
     def _write(self, operation: str, user: str, how: str, peer: str, outcome: str, **facts: Any) -> None:
         at = datetime.fromtimestamp(self._now_ms() / 1000, UTC).isoformat(timespec="milliseconds")
         line = {"time": at, "user": user, "how": how, "peer": peer or "unix", "operation": operation}
-        line |= {name: value for name, value in facts.items() if value != ""}
+        line |= {name: value for name, value in facts.items() if value not in ("", None)}
         text = msgspec.json.encode({**line, "outcome": outcome}).decode()
         level = logging.WARNING if outcome == "denied" else logging.INFO
         record = logger.makeRecord(logger.name, level, "", 0, text, (), None)

@@ -7,8 +7,9 @@ fails again is not met a second time, and neither is one that is enqueued meanwh
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from enum import StrEnum
+from itertools import starmap
 
 import msgspec
 from msgspec.structs import replace
@@ -66,7 +67,13 @@ class BulkResult(msgspec.Struct):
     """The `before` of the next step, or null after the last."""
 
 
-async def change_matching(catalog: Catalog, action: Action, selection: Selection, before: str = "") -> BulkResult:
+type OnChange = Callable[[str], object]
+"""Is given the id of each job or workflow that was changed, also if the step then fails."""
+
+
+async def change_matching(
+    catalog: Catalog, action: Action, selection: Selection, before: str = "", on_change: OnChange | None = None
+) -> BulkResult:
     """Change the next few hundred jobs of a selection. Raises as `Action.narrow` and the store.
 
     The last job of a workflow stands only for itself here, since the others may not match.
@@ -83,7 +90,8 @@ async def change_matching(catalog: Catalog, action: Action, selection: Selection
         batch = page.jobs[start : start + _CONCURRENCY]
         jobs = await changeable(catalog, action, selection, batch)
         result.skipped += len(batch) - len(jobs)
-        await _tally(result, (_change(catalog, action, job.id, queue, selection.group) for job, queue in jobs))
+        changes = [(job.id, _change(catalog, action, job.id, queue, selection.group)) for job, queue in jobs]
+        await _tally(result, changes, on_change)
     return result
 
 
@@ -125,7 +133,12 @@ async def _without_undeclared_tasks(catalog: Catalog, selection: Selection, jobs
 
 
 async def change_by_id(
-    catalog: Catalog, action: Action, ids: Sequence[str], queue: str | None, group: str | None
+    catalog: Catalog,
+    action: Action,
+    ids: Sequence[str],
+    queue: str | None,
+    group: str | None,
+    on_change: OnChange | None = None,
 ) -> BulkResult:
     """Change the jobs and whole workflows with these ids. An unknown one is skipped. Raises as `Catalog.find`."""
     workflows: list[tuple[JobQueue, str]] = []
@@ -158,20 +171,32 @@ async def change_by_id(
     distinct = list(dict.fromkeys(ids))
     result = BulkResult()
     for start in range(0, len(distinct), _CONCURRENCY):
-        await _tally(result, map(change_unless_workflow, distinct[start : start + _CONCURRENCY]))
+        batch = distinct[start : start + _CONCURRENCY]
+        await _tally(result, [(job_id, change_unless_workflow(job_id)) for job_id in batch], on_change)
 
     # Workflows come last, so that a member whose id was given too is not changed twice at once.
     for found_in, job_id in workflows:
+        change: Awaitable[int]
         if action is Action.CANCEL:
-            await _tally(result, [cancel_promptly(catalog, job_id, found_in.name, group)])
+            change = cancel_promptly(catalog, job_id, found_in.name, group)
         else:
-            await _tally(result, [_change(catalog, action, job_id, found_in, group, by_id=True)])
+            change = _change(catalog, action, job_id, found_in, group, by_id=True)
+        await _tally(result, [(job_id, change)], on_change)
     return result
 
 
-async def _tally(result: BulkResult, changes: Iterable[Awaitable[int | None]]) -> None:
-    """Make changes at once and count them. If one raises, the others have ended when this does."""
-    for outcome in await asyncio.gather(*changes, return_exceptions=True):
+async def _tally(
+    result: BulkResult, changes: Sequence[tuple[str, Awaitable[int | None]]], on_change: OnChange | None
+) -> None:
+    """Make the changes of some jobs at once and count them. If one raises, the others have ended when this does."""
+
+    async def reported(job_id: str, change: Awaitable[int | None]) -> int | None:
+        outcome = await change
+        if outcome and on_change is not None:
+            on_change(job_id)
+        return outcome
+
+    for outcome in await asyncio.gather(*starmap(reported, changes), return_exceptions=True):
         if isinstance(outcome, BaseException):
             raise outcome
 
