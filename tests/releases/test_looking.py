@@ -66,6 +66,7 @@ PAGES = {
     "jobs/failed": "out of paper",
     "job-counts": "echo",
     "job-errors": "out of paper",
+    "job-failures": "out of paper",
     "job-timeline": "echo",
     "job-workers": "default://tasks",
 }

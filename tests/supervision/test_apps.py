@@ -15,6 +15,8 @@ from openmessaging.model.errors import Code, error
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.streaming.windows.job import Job
 from openmessaging.system import supervisor
+from openmessaging.tasks import presence
+from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.worker.metrics import JobTotals
 from openmessaging.testing.servers import SYSTEMS
 from openmessaging.testing.servers.plugin import serve
@@ -240,3 +242,17 @@ def test_oms_run_adds_up_the_failures_of_its_workers(tmp_path):
         expected = 'oms_background_failures_total{task="example"} 2\n'
         metrics = until(lambda: shop.get("/metrics")[1], lambda text: expected in text)
     assert metrics.count("# TYPE") == 1
+
+
+async def test_a_worker_still_reports_its_memory(faults, app, monkeypatch):
+    monkeypatch.setattr(presence, "_RENEWAL", 0.02)
+    app.task(double)
+
+    async def reported():
+        [worker] = await presence.list_workers(Catalog(app._jobs.client()))
+        return worker.report.memory_bytes
+
+    async with app:
+        await faults.inject("worker-report").struck_async()
+        monkeypatch.setattr("openmessaging.app.run.runner.used_memory", lambda: 1000)
+        await until_async(reported, lambda found: found == 1000)

@@ -53,12 +53,14 @@ from openmessaging.runtime.requirements import require
 from openmessaging.runtime.sending import send_and_ack, send_each
 from openmessaging.runtime.slots import Slots
 from openmessaging.system import supervisor
+from openmessaging.system.machine import used_memory
 from openmessaging.system.threads import in_thread
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.presence import present
 from openmessaging.tasks.store.queues import driver_for_jobs
 from openmessaging.tasks.worker.metrics import TaskStats
 from openmessaging.tasks.worker.worker import Worker
+from openmessaging.tasks.worker_report import Reporter
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.callee import Callee
@@ -405,18 +407,23 @@ class AppResources(Connection):
         )
 
     async def _worker(self, queue: Listener) -> Worker:
+        slots = self._slots_of_worker(queue)
         if queue.keep_results is not None:
-            await self._stack.enter_async_context(present(self.access_point, queue.name, queue.group))
+            reporter = Reporter(slots, self._used_memory)
+            await self._stack.enter_async_context(present(self.access_point, queue.name, queue.group, reporter))
 
         return Worker(
             self.jobs,
             self._app.tasks,
             queue.name,
             self._task_handler,
-            self._slots_of_worker(queue),
+            slots,
             self._app.grace,
             has_middleware=bool(self._app.middlewares),
         )
+
+    def _used_memory(self) -> int:
+        return used_memory() + (0 if self._pool is None else self._pool.used_memory())
 
     def _task_handler(self, task: TaskDefinition) -> Handler:
         if runs_in_child(task) and not self._is_test:

@@ -26,6 +26,7 @@ _LOOKUPS = {
     "list_jobs": 2,
     "list_workers": 2,
     "read_checkpoint": 2,
+    "list_worker_reports": 3,
     "read_keys": 3,
 }
 """The read-only SQL functions, each with the schema version that introduced it."""

@@ -283,11 +283,14 @@ class JobTable(Protocol):
     async def timeline(self, queue: str, intervals: Intervals) -> list[IntervalCount]:
         """Count the done and failed jobs by task and by the interval of their `since_ms`."""
 
-    async def announce(self, queue: str, worker: str, lasts_ms: int) -> None:
-        """List a worker of a queue for this long. With 0, it is no longer listed."""
+    async def announce(self, queue: str, worker: str, lasts_ms: int, report: str = "") -> None:
+        """List a worker of a queue for this long, with what it tells of itself. With 0, it is no longer listed."""
 
     async def workers(self, queue: str) -> list[str]:
         """Return the names of the workers that are listed now."""
+
+    async def worker_reports(self, queue: str) -> dict[str, str]:
+        """Return the reports of the listed workers by name. Workers of 0.5.0 have none."""
 
     async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
         """Return a group's entries, the oldest first, if the one with this key was the first to complete it.

@@ -10,6 +10,7 @@ from openmessaging.server.http.api import (
     browse,
     cluster,
     consumers,
+    dashboard_pages,
     group_events,
     groups,
     job_enqueuing,
@@ -66,6 +67,7 @@ MODULES: tuple[Any, ...] = (
     administration,
     cluster,
     forwarded,
+    dashboard_pages,
     ui,
 )
 

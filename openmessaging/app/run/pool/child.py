@@ -75,6 +75,11 @@ class Child(asyncio.Protocol):
         self._had_begun = self._is_interrupted = False
         self._traceback = ""
 
+    @property
+    def pid(self) -> int:
+        """The id of its process, once it has started."""
+        return self._process.pid
+
     async def start(self, setup: Setup) -> None:
         """Start it, and wait until it takes calls. Raises OSError, or what its start has raised."""
         stack = self._stack

@@ -42,6 +42,7 @@ from openmessaging.runtime.failures import text_of
 from openmessaging.system.greenlets import is_patched
 from openmessaging.system.heap import keep_buffers_on_heap
 from openmessaging.system.loops import settle
+from openmessaging.system.machine import resident_bytes
 from openmessaging.system.supervisor import detach, supervise
 from openmessaging.system.terminal import input_terminal
 from openmessaging.system.threads import in_thread
@@ -162,6 +163,10 @@ class Pool:
         if self._failure is None or self._count_serving():
             return self._method.problems()
         return [f"no child process can start: {text_of(self._failure)}"]
+
+    def used_memory(self) -> int:
+        """Return the resident bytes of all children. Only Linux tells them."""
+        return sum(resident_bytes(child.pid) or 0 for child in self._children)
 
     def restart_reason(self) -> str | None:
         """Return why the worker must restart, if children lack a connection that only a new import would open."""

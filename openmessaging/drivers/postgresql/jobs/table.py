@@ -233,13 +233,17 @@ class PostgresJobTable:
         rows = await self._pool.call("job_timeline", queue, intervals.start_ms, intervals.step_ms, intervals.end_ms)
         return [IntervalCount(task, JobState(state), interval, count) for task, state, interval, count in rows]
 
-    async def announce(self, queue: str, worker: str, lasts_ms: int) -> None:
+    async def announce(self, queue: str, worker: str, lasts_ms: int, report: str = "") -> None:
         """See `JobTable.announce`."""
-        await self._pool.call("announce_worker", queue, worker, lasts_ms)
+        await self._pool.call("report_worker", queue, worker, lasts_ms, report)
 
     async def workers(self, queue: str) -> list[str]:
         """See `JobTable.workers`."""
         return [worker for (worker,) in await self._pool.call("list_workers", queue)]
+
+    async def worker_reports(self, queue: str) -> dict[str, str]:
+        """See `JobTable.worker_reports`."""
+        return {row["worker"]: row["report"] for row in await self._pool.call("list_worker_reports", queue)}
 
     async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
         """See `JobTable.completed_group`."""

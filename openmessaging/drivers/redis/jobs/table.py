@@ -313,13 +313,18 @@ class RedisJobTable:
             for task, state, interval, count in rows
         ]
 
-    async def announce(self, queue: str, worker: str, lasts_ms: int) -> None:
+    async def announce(self, queue: str, worker: str, lasts_ms: int, report: str = "") -> None:
         """See `JobTable.announce`."""
-        await self._importer.ask(scripts.WORKERS, queue, worker=worker, lasts_ms=lasts_ms)
+        await self._importer.ask(scripts.WORKERS, queue, worker=worker, lasts_ms=lasts_ms, report=report)
 
     async def workers(self, queue: str) -> list[str]:
         """See `JobTable.workers`."""
         return [_text(worker) for worker in await self._importer.ask(scripts.WORKERS, queue)]
+
+    async def worker_reports(self, queue: str) -> dict[str, str]:
+        """See `JobTable.worker_reports`."""
+        reports = await self._importer.ask(scripts.WORKERS, queue, with_reports=True)
+        return {_text(worker): _text(report) for worker, report in reports}
 
     async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
         """See `JobTable.completed_group`."""

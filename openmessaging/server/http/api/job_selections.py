@@ -1,4 +1,4 @@
-"""Endpoints for many jobs at once: list, count, chart, group by error, retry, cancel and run now."""
+"""Endpoints for many jobs at once: list, count, chart, sum up failures, retry, cancel and run now."""
 
 from __future__ import annotations
 
@@ -13,15 +13,18 @@ from openmessaging.server.http.api.job_views import (
     JobCountView,
     JobErrorList,
     JobErrorView,
+    JobFailureList,
     JobList,
     JobTimeline,
     State,
     summary_of,
 )
 from openmessaging.server.http.api.jobs import JobPlace, Queue, catalog_of
+from openmessaging.server.http.audit import audited_change
 from openmessaging.server.http.protocol.request import Request, invalid_body
 from openmessaging.server.http.protocol.router import Route, tagged
 from openmessaging.tasks.admin.bulk import Action, BulkResult, change_by_id, change_matching
+from openmessaging.tasks.admin.failures import failures_by_task
 from openmessaging.tasks.admin.selection import SEARCHED, Selection, select
 from openmessaging.tasks.admin.statistics import ErrorGroups, latest_intervals, series_by_task
 from openmessaging.tasks.store.interface import SCAN
@@ -109,6 +112,14 @@ async def timeline(request: Request) -> JobTimeline:
     return JobTimeline(intervals.start_ms, query.step, tasks)
 
 
+async def list_failures(request: Request) -> JobFailureList:
+    """GET /v1/job-failures"""
+    query: TimelineQuery = request.query
+    intervals = latest_intervals(query.step * 1000, query.intervals)
+    tasks = await failures_by_task(await catalog_of(request), query.queue, intervals)
+    return JobFailureList(intervals.start_ms, query.step, tasks)
+
+
 async def group_errors(request: Request) -> JobErrorList:
     """GET /v1/job-errors"""
     query: JobsFilter = request.query
@@ -123,29 +134,32 @@ async def group_errors(request: Request) -> JobErrorList:
 
 async def retry_many(request: Request) -> BulkResult:
     """POST /v1/job-retries"""
-    return await _change(request, Action.RETRY)
+    return await _change(request, "retryJobs", Action.RETRY)
 
 
 async def cancel_many(request: Request) -> BulkResult:
     """POST /v1/job-cancellations"""
-    return await _change(request, Action.CANCEL)
+    return await _change(request, "cancelJobs", Action.CANCEL)
 
 
 async def run_many_now(request: Request) -> BulkResult:
     """POST /v1/job-runs"""
-    return await _change(request, Action.RUN_NOW)
+    return await _change(request, "runJobsNow", Action.RUN_NOW)
 
 
-async def _change(request: Request, action: Action) -> BulkResult:
+async def _change(request: Request, operation: str, action: Action) -> BulkResult:
     given: BulkJobRequest = request.input
-    catalog = await catalog_of(request)
-    if given.all and given.ids is None:
-        return await change_matching(catalog, action, given.selection(), given.before)
-
-    has_only_ids = given == BulkJobRequest(queue=given.queue, group=given.group, ids=given.ids)
-    if given.ids is None or not has_only_ids:
+    has_only_filters = given.all and given.ids is None
+    has_only_ids = given.ids is not None and given == BulkJobRequest(given.queue, given.group, ids=given.ids)
+    if not (has_only_filters or has_only_ids):
         raise invalid_body('give either `ids`, or `"all": true` with any filters')
-    return await change_by_id(catalog, action, given.ids, given.queue, given.group)
+
+    catalog = await catalog_of(request)
+    changed: list[str] = []
+    with audited_change(request, operation, queue=given.queue, task=given.task, jobs=changed):
+        if given.ids is None:
+            return await change_matching(catalog, action, given.selection(), given.before, changed.append)
+        return await change_by_id(catalog, action, given.ids, given.queue, given.group, changed.append)
 
 
 _UNCOUNTABLE = f"A system without an index refuses this for a queue with more than {SCAN:,} records."
@@ -171,6 +185,13 @@ ROUTES: list[Route] = tagged(
         answer=JobTimeline, errors=(1404, 1405),
         summary="Count each task's done and failed jobs over time",
         description=_UNCOUNTABLE,
+    ),
+    Route(
+        name="listJobFailures", method="GET", path="/v1/job-failures", handler=list_failures, query=TimelineQuery,
+        answer=JobFailureList, errors=(1404, 1405),
+        summary="Tell since when each task has been failing",
+        description="This includes jobs that have attempts left. Failed jobs count if they ended within the intervals "
+        f"or after their task's latest success. {_UNCOUNTABLE}",
     ),
     Route(
         name="listJobErrors", method="GET", path="/v1/job-errors", handler=group_errors, query=JobsFilter,

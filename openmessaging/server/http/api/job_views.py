@@ -9,6 +9,8 @@ import msgspec
 
 from openmessaging.model.jobs.call import JobAddress
 from openmessaging.model.jobs.types import JobRecord
+from openmessaging.tasks.admin.capacity import QueueCapacity
+from openmessaging.tasks.admin.failures import TaskFailures
 from openmessaging.tasks.admin.statistics import TaskSeries
 from openmessaging.tasks.admin.waiting import WaitKind, WaitReason
 from openmessaging.tasks.arguments import values
@@ -198,6 +200,17 @@ class JobTimeline(msgspec.Struct, rename="camel"):
     """The counts of each task."""
 
 
+class JobFailureList(msgspec.Struct, rename="camel"):
+    """The tasks that have jobs with failed attempts, by name."""
+
+    start_timestamp: int
+    """When the first interval begins, in milliseconds since the epoch."""
+    step: int
+    """The length of an interval in seconds."""
+    tasks: list[TaskFailures]
+    """One entry for each such task."""
+
+
 class JobErrorView(msgspec.Struct, rename="camel"):
     """The jobs of one task with the same kind of error."""
 
@@ -237,6 +250,12 @@ class JobWorker(msgspec.Struct, rename="camel"):
     """The jobs that it is running now."""
     last_job_timestamp: int | None
     """The time of its latest job, in milliseconds since the epoch."""
+    slots: int | None
+    """How many jobs it can run at once. This and the next two are null unless it is connected and newer than 0.5.0."""
+    release: str | None
+    """The version of this library that it runs."""
+    memory_bytes: int | None
+    """Its resident memory, to within a tenth. On Linux, this includes its child processes."""
 
 
 class JobWorkerList(msgspec.Struct):
@@ -244,6 +263,8 @@ class JobWorkerList(msgspec.Struct):
 
     workers: list[JobWorker]
     """One entry for each worker process."""
+    queues: list[QueueCapacity]
+    """For each queue with jobs, its backlog and the slots of its workers."""
 
 
 def view_of(
@@ -275,7 +296,11 @@ def summary_of(job: ListedJob) -> JobSummary:
 def worker_of(worker: WorkerInfo) -> JobWorker:
     """Convert a worker."""
     running = list(map(summary_of, worker.running))
-    return JobWorker(worker.name, worker.connected, sorted(worker.queues), running, worker.last_job_ms)
+    report = worker.report
+    return JobWorker(
+        worker.name, worker.connected, sorted(worker.queues), running, worker.last_job_ms, worker.slots,
+        report.release if report else None, report.memory_bytes if report else None,
+    )  # fmt: skip
 
 
 def _tagged(value: Any) -> Any:

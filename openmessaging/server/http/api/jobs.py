@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Annotated
 
 import msgspec
@@ -18,10 +20,12 @@ from openmessaging.server.http.api.job_views import (
     view_of,
     worker_of,
 )
+from openmessaging.server.http.audit import audited_change
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.protocol.request import Request, Response, respond
 from openmessaging.server.http.protocol.router import Route, tagged
 from openmessaging.tasks import presence
+from openmessaging.tasks.admin.capacity import capacity_by_queue
 from openmessaging.tasks.admin.waiting import wait_reasons
 from openmessaging.tasks.admin.workflows import cancel_promptly, workflow_members, workflow_progress
 from openmessaging.tasks.catalog import Catalog, decode_any_job, stands_for_workflow
@@ -102,12 +106,11 @@ async def list_members(request: Request) -> JobMemberList:
 
 async def cancel(request: Request) -> None:
     """POST /v1/jobs/{jobId}/cancel"""
-    catalog = await catalog_of(request)
-    if not await cancel_promptly(catalog, request.params["jobId"], request.query.queue, request.query.group):
-        _, job = await _find(request)
-        raise HttpError(
-            409, Code.BAD_REQUEST, f"the job {job.id} is {job.state}", next_step="Cancel a job before it ends"
-        )
+    async with _changing(request, "cancelJob") as catalog:
+        if not await cancel_promptly(catalog, request.params["jobId"], request.query.queue, request.query.group):
+            _, job = await _find(request)
+            step = "Cancel a job before it ends"
+            raise HttpError(409, Code.BAD_REQUEST, f"the job {job.id} is {job.state}", next_step=step)
 
 
 async def retry(request: Request) -> None:
@@ -121,8 +124,9 @@ async def retry(request: Request) -> None:
         why_not = f"the job {job.id} has left no dead letter"
         step = "Retry the step that failed, or enqueue it again"
 
-    if not await (await catalog_of(request)).retry(queue, job.id):
-        raise HttpError(409, Code.BAD_REQUEST, why_not, next_step=step)
+    async with _changing(request, "retryJob") as catalog:
+        if not await catalog.retry(queue, job.id):
+            raise HttpError(409, Code.BAD_REQUEST, why_not, next_step=step)
 
 
 async def run_now(request: Request) -> None:
@@ -132,28 +136,38 @@ async def run_now(request: Request) -> None:
     if job.state not in (JobState.WAITING, JobState.RETRYING):
         raise HttpError(409, Code.BAD_REQUEST, f"the job {job.id} is {job.state}", next_step=step)
 
-    if not await (await catalog_of(request)).run_now(queue, job.id, request.query.group):
-        text = f"the job {job.id} waits for an earlier step, or has just started"
-        raise HttpError(409, Code.BAD_REQUEST, text, next_step=step)
+    async with _changing(request, "runJobNow") as catalog:
+        if not await catalog.run_now(queue, job.id, request.query.group):
+            text = f"the job {job.id} waits for an earlier step, or has just started"
+            raise HttpError(409, Code.BAD_REQUEST, text, next_step=step)
 
 
 async def delete(request: Request) -> None:
     """DELETE /v1/jobs/{jobId}"""
     queue, job = await _find(request)
     _require_failed(job)
-    await (await catalog_of(request)).delete(queue, job.id)
+    async with _changing(request, "deleteJob") as catalog:
+        await catalog.delete(queue, job.id)
 
 
 async def list_workers(request: Request) -> JobWorkerList:
     """GET /v1/job-workers"""
     catalog = await catalog_of(request)
     found = await presence.list_workers(catalog)
-    return JobWorkerList(list(map(worker_of, found)))
+    return JobWorkerList(list(map(worker_of, found)), await capacity_by_queue(catalog, found))
 
 
 async def catalog_of(request: Request) -> Catalog:
     """Return the jobs that a request's client may see."""
     return await request.app.node.jobs.catalog(request.driver)
+
+
+@asynccontextmanager
+async def _changing(request: Request, operation: str) -> AsyncIterator[Catalog]:
+    """Yield the catalog for a change to the request's job, and write that change to the audit log."""
+    job_id = request.params["jobId"]
+    with audited_change(request, operation, queue=request.query.queue, job=f"{job_id:.200}"):
+        yield await catalog_of(request)
 
 
 async def _find(request: Request, wait: float = 0.0) -> tuple[JobQueue, JobRecord]:
@@ -210,6 +224,6 @@ ROUTES: list[Route] = tagged(
     ),
     Route(
         name="listJobWorkers", method="GET", path="/v1/job-workers", handler=list_workers, answer=JobWorkerList,
-        summary="List the workers that are connected or have run a recent job",
+        summary="List the workers that are connected or have run a recent job, and their capacity",
     ),
 )  # fmt: skip

@@ -44,6 +44,9 @@ def operate(http, shop):
 
     assert sorted(each["state"] for each in ask("GET", "job-counts")["counts"]) == sorted(ids)
     assert [sum(each["failed"]) for each in ask("GET", "job-timeline")["tasks"]] == [1, 0]
+    failing = {each["task"]: sum(each["retried"]) for each in ask("GET", "job-failures")["tasks"]}
+    assert failing == {"shop.charge": 0, "shop.mail": 1}
+    assert [each["usedSlots"] for each in ask("GET", "job-workers")["queues"]] == [1, 1]
     [errors] = ask("GET", "job-errors")["errors"]
     assert listed(error=errors["error"]) == [ids["failed"]]
     assert ask("GET", f"jobs/{ids['waiting']}?explain=true")["waitingFor"][0]["kind"] == "time"
@@ -169,7 +172,27 @@ def test_an_idle_worker_is_seen_and_is_no_service(node, client):
         [worker] = client.get("/v1/job-workers").json()["workers"]
         assert (worker["connected"], worker["queues"]) == (True, ["default://slow.reports", "default://tasks"])
         assert client.get("/v1/services").json() == {"services": []}
-    until(lambda: client.get("/v1/job-workers").json() == {"workers": []})
+    until(lambda: client.get("/v1/job-workers").json()["workers"] == [])
+
+
+def test_the_audit_log_names_the_jobs_that_a_user_has_changed(tmp_path):
+    users, log = tmp_path / "users.json", tmp_path / "audit.log"
+    ann = add_user(users, "ann", "browse,send default://*")
+    bob = add_user(users, "bob", "browse default://*")
+    url = memory()
+    with (
+        serving(url, http={"listen": "127.0.0.1:0"}, security={"users": str(users), "audit": str(log)}) as node,
+        Shop(url).working() as shop,
+    ):
+        ids = shop.fill()
+        CLIENT.post(f"{node.http}/v1/jobs/{ids['waiting']}/cancel", auth=("", bob))
+        CLIENT.post(f"{node.http}/v1/job-cancellations", json={"all": True, "task": "shop.mail"}, auth=("", ann))
+
+    lines = [line for line in map(msgspec.json.decode, log.read_text().splitlines()) if line.keys() & {"job", "jobs"}]
+    assert [(line["user"], line.get("job") or line["jobs"], line["outcome"]) for line in lines] == [
+        ("bob", ids["waiting"], "denied"),
+        ("ann", [ids["retrying"]], "done"),
+    ]
 
 
 def test_rights(tmp_path):
@@ -191,7 +214,7 @@ def test_rights(tmp_path):
             return tuple(each for each, status in zip(rights, statuses, strict=True) if status < 300)
 
         assert allowed("POST", "jobs", json={"task": "shop.echo"}) == ("send", *rights[3:])
-        for path in ("jobs", f"jobs/{ids['done']}", "job-workers"):
+        for path in ("jobs", f"jobs/{ids['done']}", "job-workers", "job-failures"):
             assert allowed("GET", path) == rights[2:]
         assert allowed("GET", f"jobs/{ids['running']}") == allowed("GET", "jobs?queue=slow.reports") == ()
         assert (

@@ -1,0 +1,89 @@
+"""Compares the jobs that could start in each queue with the slots of its workers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+import msgspec
+
+from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
+from openmessaging.model.jobs.types import Intervals
+from openmessaging.runtime.clock import now_ms
+from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.presence import WorkerInfo, are_workers_listed
+from openmessaging.tasks.store.interface import JobQueue
+
+_MINUTE_MS = 60_000
+
+
+class QueueCapacity(msgspec.Struct, rename="camel"):
+    """The work of one queue, and the workers that there are for it."""
+
+    queue: str
+    """The queue's full name."""
+    group: str | None
+    """The workers' consumer group, or null until a worker has started."""
+    workers: int | None
+    """The number of connected workers, or null if the system cannot tell."""
+    slots: int | None
+    """How many jobs they can run at once, or null unless all of them say so. Workers of 0.5.0 do not."""
+    used_slots: int
+    """How many of those slots have a job, also one of another queue that shares them."""
+    ready: int | None = None
+    """The jobs that neither run nor wait for a delay or a back-off. Null if you may not see the group."""
+    paused: bool = False
+    """Whether the group is paused."""
+    ended_last_minute: int | None = None
+    """The jobs that have become done or failed within the last minute, or null if the system cannot count them."""
+
+
+async def capacity_by_queue(catalog: Catalog, workers: Sequence[WorkerInfo]) -> list[QueueCapacity]:
+    """Describe each queue with jobs. `workers` are those of `list_workers`. Raises as `Catalog.queues`."""
+    are_listed = await are_workers_listed(catalog)
+
+    found = []
+    for queue in await catalog.queues():
+        capacity = _of_workers(queue, workers, are_listed=are_listed)
+        with suppress(OMSDestinationException, OMSSecurityException, OMSUnsupportException):
+            await _add_backlog(catalog, queue, capacity)
+        with suppress(OMSDestinationException, OMSSecurityException, OMSUnsupportException):
+            capacity.ended_last_minute = await _count_ended(catalog, queue)
+        found.append(capacity)
+
+    return sorted(found, key=lambda each: (each.queue, each.group or ""))
+
+
+def _of_workers(queue: JobQueue, workers: Sequence[WorkerInfo], *, are_listed: bool) -> QueueCapacity:
+    serving = [worker for worker in workers if queue in worker.reports]
+    reports = [report for worker in serving if (report := worker.reports[queue])]
+    running = sum(worker.jobs_in(queue) for worker in workers)
+
+    # A listener does not announce itself, and neither does a worker whose account may not.
+    has_unlisted_worker = not are_listed or running > sum(worker.jobs_in(queue) for worker in serving)
+    if has_unlisted_worker and not serving:
+        return QueueCapacity(queue.name, queue.group, None, None, running)
+    if len(reports) < len(serving):
+        return QueueCapacity(queue.name, queue.group, len(serving), None, running)
+
+    slots = sum(report.slots for report in reports)
+    used_slots = sum(worker.used_slots_of(queue) for worker in serving)
+    return QueueCapacity(queue.name, queue.group, len(serving), slots, used_slots)
+
+
+async def _add_backlog(catalog: Catalog, queue: JobQueue, capacity: QueueCapacity) -> None:
+    driver = await catalog.access_point.get_driver()
+    try:
+        group = await driver.describe_group(queue.name, queue.group_name)
+    except OMSDestinationException:  # No worker has ever run.
+        capacity.ready = (await driver.describe_queue(queue.name)).messages
+        return
+
+    capacity.ready = max(group.lag - group.in_flight - group.retrying, 0)
+    capacity.paused = group.paused
+
+
+async def _count_ended(catalog: Catalog, queue: JobQueue) -> int:
+    last_minute = Intervals(now_ms() - _MINUTE_MS, _MINUTE_MS, 1)
+    store = await catalog.store()
+    return sum(each.count for each in await store.timeline(queue, last_minute))
