@@ -18,6 +18,7 @@ from openmessaging.model.driver.accounting import DropReason, MessageCounts
 if TYPE_CHECKING:
     from openmessaging.broker.group import Group
     from openmessaging.broker.queue import Partition, Queue
+    from openmessaging.broker.state import State
 
 SETTLED = "settled"
 """Stands in an operation's `reason` if its messages are not dropped, but count as settled."""
@@ -53,6 +54,42 @@ class Books(msgspec.Struct, array_like=True, gc=False):
     def sorted(self) -> Books:
         """Return a copy whose reasons are in order, so that equal books have equal bytes."""
         return Books(self.acknowledged, self.committed, self.dead, dict(sorted(self.dropped.items())))
+
+
+class AllBooks(msgspec.Struct, array_like=True, gc=False):
+    """The books of a whole store. Those that are empty are left out."""
+
+    groups: dict[int, Books] = {}
+    """By the id of the group."""
+    queues: dict[int, Books] = {}
+    """By the id of the queue."""
+    unclaimed: dict[int, int] = {}
+    """`Partition.unclaimed` by the id of the partition, unless it is the partition's start."""
+
+
+def dump(state: State) -> AllBooks:
+    """Copy the books of a state. Equal states give equal bytes."""
+    empty = Books()
+    groups = sorted(state.groups.items())
+    queues = sorted(state.queues_by_id.items())
+    partitions = [partition for _, queue in queues for partition in queue.partitions]
+    return AllBooks(
+        {group_id: group.books.sorted() for group_id, group in groups if group.books != empty},
+        {queue_id: queue.books.sorted() for queue_id, queue in queues if queue.books != empty},
+        {each.id: each.unclaimed for each in partitions if each.unclaimed != each.start},
+    )
+
+
+def load(state: State, stored: AllBooks) -> None:
+    """Replace the books of a state with copies of the stored ones."""
+    empty = Books()
+    for group in state.groups.values():
+        group.books = stored.groups.get(group.id, empty).sorted()
+
+    for queue in state.queues.values():
+        queue.books = stored.queues.get(queue.id, empty).sorted()
+        for partition in queue.partitions:
+            partition.unclaimed = stored.unclaimed.get(partition.id, partition.start)
 
 
 def group_counts(group: Group) -> MessageCounts:

@@ -25,6 +25,7 @@ from typing import Any, get_args, get_type_hints
 import msgspec
 
 from openmessaging.broker import ranges
+from openmessaging.broker.books import AllBooks
 from openmessaging.broker.timers.timetable import Schedule
 from openmessaging.model.batch import KAFKA_FORMAT, Batch, damaged, is_whole, parse_header
 from openmessaging.model.driver.routing import Route
@@ -465,10 +466,14 @@ class DeliverDirect(Operation, tag=70, frozen=True):
     end: int
 
 
-class SkipLeases(Operation, tag=80, frozen=True):
+class SkipLeases(Operation, tag=80, frozen=True, omit_defaults=True):
     """Continue the lease ids at `next_id`, beyond any that an earlier leader gave out without a commit."""
 
     next_id: int
+    books: AllBooks | None = None
+    """The leader's books, which replace those of its followers. After an upgrade, each node's books begin at its own
+    last snapshot, so they would differ for ever. It is a field, not an operation, so that releases up to 0.5 ignore it.
+    """
 
 
 class SetBack(Operation, tag=81, frozen=True):

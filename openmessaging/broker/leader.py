@@ -6,12 +6,14 @@ replaced. So it lets less out before the commit: see `docs/design/failover.md`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+from openmessaging.broker import books
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.contents import Damaged
-from openmessaging.broker.entry import Entry, Retry, SetBack
+from openmessaging.broker.engine import Engine
+from openmessaging.broker.entry import Entry, Retry, SetBack, SkipLeases
 from openmessaging.broker.runner import Release, Runner
 from openmessaging.broker.store import Store
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSTimeOutException, error
@@ -109,6 +111,31 @@ class LeaderRunner(Runner):
 
     def _set_back_locked(self, by_ms: int) -> None:
         self.stage_locked(Entry(self.clock.now_ms(), (SetBack(by_ms),)))  # the followers have the deadlines too
+
+
+class UpgradedFollowers:
+    """Gives the leader's books to followers that are upgraded during its term, since their old release kept none.
+
+    Args:
+        runner: The leader's runner.
+        nodes_without_books: Returns the followers that run such a release.
+    """
+
+    def __init__(self, runner: Runner, nodes_without_books: Callable[[], Sequence[str]]) -> None:
+        self._runner = runner
+        self._nodes_without_books = nodes_without_books
+        self._outdated: set[str] = set()
+
+    def check(self) -> None:
+        """Log the books if a follower was upgraded since the last call. Raises as `Runner.change`."""
+        outdated = set(self._nodes_without_books())
+        if self._outdated - outdated:
+            self._runner.change(_decide_share_books)
+        self._outdated = outdated
+
+
+def _decide_share_books(engine: Engine, now_ms: int) -> Entry:
+    return Entry(now_ms, (SkipLeases(engine.next_lease_id, books.dump(engine)),))
 
 
 class LeaderStore(Store):

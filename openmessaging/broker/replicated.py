@@ -17,10 +17,10 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
-from openmessaging.broker import full_disk
+from openmessaging.broker import books, full_disk
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry, Reclaim, SetBack, decode
+from openmessaging.broker.entry import Entry, Reclaim, SetBack, SkipLeases, decode
 from openmessaging.broker.jobs.index import remove_index
 from openmessaging.broker.leader import LeaderRunner, LeaderStore
 from openmessaging.broker.maintenance.maintenance import (
@@ -374,7 +374,7 @@ class ReplicatedStore:
 
 def _decide_begin(last_ms: int, chance: random.Random, engine: Engine, now_ms: int) -> Entry:
     """Return a new leader's first entry. A clock that is behind the last leader's counts as set back."""
-    skip = skip_leases(engine, chance)
+    skip = SkipLeases(skip_leases(engine, chance).next_id, books.dump(engine))
     behind_ms = last_ms - now_ms
     if behind_ms > SET_BACK_MS:
         return Entry(now_ms, (skip, SetBack(behind_ms)))

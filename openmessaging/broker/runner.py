@@ -366,6 +366,9 @@ class Runner:
         A delayed batch gets the offset -1. It is stored in a hidden partition, and its offset there would point to
         another message of the queue.
         """
+        if self.engine.gauges:
+            self.settle_acks_locked()  # They make room.
+
         entry = decide(self.engine, self.clock.now_ms())
         self.stage_locked(entry, reserved=False)
 

@@ -15,10 +15,10 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.broker import backlog
+from openmessaging.broker import backlog, books
 from openmessaging.broker.atomic.idempotent import Named, Place
 from openmessaging.broker.atomic.prepared_partition import Prepared
-from openmessaging.broker.books import Books
+from openmessaging.broker.books import AllBooks
 from openmessaging.broker.entry import CommitOffset, PutTopic, Throttle
 from openmessaging.broker.group import Group, HeldLease
 from openmessaging.broker.kafka.sequences import Producer
@@ -144,15 +144,6 @@ class _Kafka(msgspec.Struct, array_like=True, gc=False):
     group_types: dict[int, str]
 
 
-class _Books(msgspec.Struct, array_like=True, gc=False):
-    """The books that are not empty, by the id of their group or queue."""
-
-    groups: dict[int, Books]
-    queues: dict[int, Books]
-    unclaimed: dict[int, int]
-    """By partition id, unless it is the partition's start."""
-
-
 class _State(msgspec.Struct, array_like=True, gc=False):
     counters: tuple[int, int, int, int]
     namespaces: list[str]
@@ -168,7 +159,7 @@ class _State(msgspec.Struct, array_like=True, gc=False):
     throttles: list[Throttle] = []
     kafka: _Kafka | None = None
     limits: list[task_limits.StoredLimits] = []
-    books: _Books | None = None
+    books: AllBooks | None = None
     """Releases up to 0.5 pass over it. If one of them then writes a snapshot, the books start again."""
     namespace_configs: dict[str, dict[str, Any]] = {}
 
@@ -235,6 +226,7 @@ def _unreadable(cause: Exception) -> OMSRuntimeException:
 def _dump(state: State, original_leases: dict[int, HeldLease]) -> _State:
     queues = sorted(state.queues.values(), key=lambda queue: queue.id)
     compacted = [partition for _, partition in sorted(state.partitions.items()) if partition.generation]
+    all_books = books.dump(state)
     return _State(
         (state.next_queue_id, state.next_partition_id, state.next_group_id, state.next_lease_id),
         sorted(state.namespaces),
@@ -249,28 +241,9 @@ def _dump(state: State, original_leases: dict[int, HeldLease]) -> _State:
         [group.throttle for _, group in sorted(state.groups.items()) if group.throttle is not None],
         _dump_kafka(state, queues),
         [task_limits.dump(group.id, group.limits) for _, group in sorted(state.groups.items()) if group.limits],
-        _dump_books(state, queues),
+        all_books if all_books != AllBooks() else None,
         {name: config for name, config in sorted(state.namespaces.items()) if config},
     )
-
-
-def _dump_books(state: State, queues: list[Queue]) -> _Books | None:
-    empty = Books()
-    books = _Books(
-        {group_id: group.books.sorted() for group_id, group in sorted(state.groups.items()) if group.books != empty},
-        {queue.id: queue.books.sorted() for queue in queues if queue.books != empty},
-        {each.id: each.unclaimed for queue in queues for each in queue.partitions if each.unclaimed != each.start},
-    )
-    return books if any(msgspec.structs.astuple(books)) else None
-
-
-def _load_books(state: State, stored: _Books) -> None:
-    for group_id, books in stored.groups.items():
-        state.groups[group_id].books = books
-    for queue_id, books in stored.queues.items():
-        state.queues_by_id[queue_id].books = books
-    for partition_id, offset in stored.unclaimed.items():
-        state.partitions[partition_id].unclaimed = offset
 
 
 def _dump_reserved(partition: Partition) -> Any:
@@ -440,7 +413,7 @@ def _load(state: State, stored: _State) -> None:
     if stored.time is not None:
         _load_time(state, stored.time)
     if stored.books is not None:
-        _load_books(state, stored.books)
+        books.load(state, stored.books)
     if stored.kafka is not None:
         _load_kafka(state, stored.kafka)
     state.copies = {copy.name: copy for copy in stored.copies}

@@ -11,15 +11,15 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
-from openmessaging.broker import backlog
+from openmessaging.broker import backlog, bookkeeping, books
 from openmessaging.broker import entry as ops
 from openmessaging.broker.atomic.idempotent import Deduplication
 from openmessaging.broker.atomic.prepared_partition import PreparedMessages, PreparedPartition
-from openmessaging.broker.books import SETTLED, holes_from
+from openmessaging.broker.books import SETTLED
 from openmessaging.broker.entry import Entry
 from openmessaging.broker.group import Cursor, Group, HeldLease
 from openmessaging.broker.kafka.sequences import Sequences
@@ -35,22 +35,12 @@ from openmessaging.broker.stored import Contents as Contents
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.broker.timers.timetable import Timetable
 from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE
-from openmessaging.model.driver.accounting import LOST_WORK, DropReason
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.driver.settings import BACKLOG_LIMITS
 from openmessaging.model.spi import GroupConfig
 
 _MANY_GROUPS = 8
 """The number of groups in a queue from which a send checks only those with waiting consumers."""
-QUEUE_DELETED = "queue_deleted"
-"""The reason of a loss that is only logged, because the books of its queue are gone too."""
-
-
-class Loss(NamedTuple):
-    """A kind of dropped work. `group` is empty if the messages had none."""
-
-    queue: str
-    group: str
-    reason: str
 
 
 class State:
@@ -82,7 +72,7 @@ class State:
         """Ids of partitions with newly visible messages, a new start or new priorities; cleared by the runner."""
         self.gauges: dict[str, backlog.Gauge] = {}
         """The gauges of the namespaces and queues that have limits, by name."""
-        self.losses: Counter[Loss] = Counter()
+        self.losses: Counter[bookkeeping.Loss] = Counter()
         """The number of messages of each kind of dropped work; cleared when they are logged."""
         self.durable = -1
         """The last log index that is durable."""
@@ -147,42 +137,11 @@ class State:
                 self.apply_send(partition, placed.count, index)
                 is_new.append(True)
                 if self._acknowledged and partition.queue.name.endswith(DEAD_LETTER_SUFFIX):
-                    self._count_dead_letters(self._acknowledged, partition.queue, placed.count)
+                    bookkeeping.record_dead_letters(self._acknowledged, partition.queue, placed.count)
             else:
                 is_new.append(False)
 
         return is_new
-
-    def _count_dead_letters(self, acknowledged: list[tuple[Group, int]], target: Queue, letters: int) -> None:
-        """Count messages as dead instead of acknowledged, if their entry stores them in their dead-letter queue."""
-        for at, (group, count) in enumerate(acknowledged):
-            if count and letters and group.dead_letter_queue == target.name:
-                dead = min(count, letters)
-                group.books.acknowledged -= dead
-                group.books.dead += dead
-                acknowledged[at] = group, count - dead
-                letters -= dead
-
-    def record_departures(self, partition: Partition, group: Group | None, count: int, reason: str) -> None:
-        """Count messages of a partition that have left a group, or with None their queue, without being acknowledged.
-
-        `reason` is a `DropReason`, or `SETTLED`.
-        """
-        if not count:
-            return
-
-        queue = self.queues_by_id[partition.queue.id]  # A delayed partition has a hidden queue of its own.
-        for gauge in queue.gauges:
-            gauge.changed.add(partition)
-
-        books = queue.books if group is None else group.books
-        if reason == SETTLED:
-            books.committed += count
-            return
-
-        books.drop(str(reason), count)
-        if reason in LOST_WORK:
-            self.losses[Loss(queue.name, group.name if group else "", str(reason))] += count
 
     def apply_send(self, partition: Partition, count: int, index: int) -> None:
         """Add `count` messages to the end of a partition. A plain send calls this directly, instead of `apply`."""
@@ -324,10 +283,7 @@ class State:
         if queue is None:
             return
 
-        unsettled = sum(extent.messages for extent in backlog.extents_of(queue))
-        if unsettled and (queue.groups or not queue.is_kept_for_readers):
-            self.losses[Loss(queue.name, "", QUEUE_DELETED)] += unsettled
-
+        bookkeeping.record_deleted_queue(self, queue)
         backlog.forget_queue(self, queue)
         del self.queues[queue.name]
         self.once.forget_queue(queue.name)
@@ -400,20 +356,11 @@ class State:
         config = msgspec.convert(operation.config, GroupConfig)
         group = Group(operation.group_id, operation.name, queue, config, operation.starts)
         if not queue.groups:
-            self._count_passed_by_first(group)
+            bookkeeping.record_first_group(self, group)
 
         self.add_group(group)
         self.next_group_id = max(self.next_group_id, operation.group_id + 1)
         backlog.follow_queue(self, queue)
-
-    def _count_passed_by_first(self, group: Group) -> None:
-        """Count the messages that have waited for a queue's first group, but lie before its start."""
-        is_expected = group.config.broadcast or group.queue.is_kept_for_readers
-        reason = DropReason.UNSUBSCRIBED if is_expected else DropReason.SKIPPED
-        for cursor in group.cursors:
-            partition = cursor.partition
-            self.record_departures(partition, None, max(cursor.next - partition.unclaimed, 0), reason)
-            partition.unclaimed = partition.start
 
     def add_group(self, group: Group) -> None:
         """Register a group."""
@@ -446,16 +393,8 @@ class State:
             return
 
         self._remove_group(group)
-        queue = group.queue
-        reason = DropReason.UNSUBSCRIBED if group.config.broadcast else DropReason.GROUP_DELETED
-        for cursor in group.cursors:
-            if queue.groups:
-                self.record_departures(cursor.partition, group, cursor.unsettled(), reason)
-            else:  # A queue without a group keeps its messages for the next one.
-                cursor.partition.unclaimed = cursor.floor()
-
-        queue.books.add(group.books)
-        backlog.follow_queue(self, queue)
+        bookkeeping.record_deleted_group(self, group)
+        backlog.follow_queue(self, group.queue)
 
     def _remove_group(self, group: Group) -> None:
         del self.groups[group.id]
@@ -533,7 +472,7 @@ class State:
             count += end - start
 
         if operation.reason:
-            self.record_departures(cursor.partition, group, count, operation.reason)
+            bookkeeping.record(self, cursor.partition, group, count, operation.reason)
         else:
             group.books.acknowledged += count
             if self._acknowledged is not None:
@@ -654,13 +593,7 @@ class State:
             for lease_id in old.leases:
                 group.limits.refundable.pop(lease_id, None)
 
-        passed = old.pending.count(0, operation.offset) + max(operation.offset - old.next, 0)
-        skipped = DropReason.UNSUBSCRIBED if group.config.broadcast else DropReason.SKIPPED
-        self.record_departures(old.partition, group, passed, operation.reason or skipped)
-        if operation.offset < old.next:
-            for gauge in group.queue.gauges:
-                gauge.doubt([old.partition])
-
+        bookkeeping.record_seek(self, group, old, operation.offset, operation.reason)
         new = Cursor(old.partition, operation.offset)
         group.by_partition[operation.partition_id] = group.cursors[old.partition.number] = new
         group.forget_keys(new.partition.base)
@@ -680,7 +613,7 @@ class State:
             return
 
         start = operation.start
-        self._count_trimmed(partition, start, operation.reason or DropReason.UNRECORDED)
+        bookkeeping.record_trim(self, partition, start, operation.reason)
         partition.trim(start)
         self.grown.add(partition.id)
 
@@ -692,29 +625,6 @@ class State:
             self._trim_cursor(cursor, start)
             if group.limits is not None and not group.may_have_more():
                 group.limits.lanes = None  # After a purge, closed lanes would hold on to their deleted jobs.
-
-    def _count_trimmed(self, partition: Partition, start: int, reason: str) -> None:
-        """Count the unsettled messages below `start`, before they are deleted."""
-        queue = partition.queue
-        if isinstance(partition, PreparedPartition):
-            return
-        if isinstance(partition, DelayedPartition):
-            self.record_departures(partition, None, partition.pending_in(0, start), reason)
-            return
-
-        def record(group: Group | None, unread: int, pending: int, reason: str) -> None:
-            holes = holes_from(partition, unread) if start >= partition.compacted else 0
-            self.record_departures(partition, group, holes, DropReason.COMPACTED)
-            self.record_departures(partition, group, pending + max(start - unread, 0) - holes, reason)
-
-        for group in queue.groups.values():
-            cursor = group.by_partition[partition.id]
-            if start > cursor.floor():
-                record(group, cursor.next, cursor.pending.count(0, start), reason)
-
-        if not queue.groups:
-            is_routine = queue.is_kept_for_readers and reason in (DropReason.RETENTION, DropReason.UNRECORDED)
-            record(None, partition.unclaimed, 0, DropReason.TRIMMED if is_routine else reason)
 
     def _trim_cursor(self, cursor: Cursor, start: int) -> None:
         """Remove the offsets below `start` from a cursor and from its leases."""
@@ -756,7 +666,7 @@ class State:
             delayed.leave(offset)
 
         if operation.reason:
-            self.record_departures(delayed, None, before - delayed.pending, operation.reason)
+            bookkeeping.record(self, delayed, None, before - delayed.pending, operation.reason)
         for gauge in delayed.queue.gauges:
             gauge.changed.add(delayed)
 
@@ -769,7 +679,7 @@ class State:
         group = self.groups[operation.group_id]
         cursor = group.by_partition[operation.partition_id]
         cursor.deliver(operation.start, operation.end)
-        self.record_departures(cursor.partition, group, operation.end - operation.start, DropReason.EXPIRED)
+        bookkeeping.record(self, cursor.partition, group, operation.end - operation.start, DropReason.EXPIRED)
         if cursor.keys is not None:
             cursor.keys.delivered(operation.start, operation.end)
             cursor.keys.settled(operation.start, operation.end)
@@ -783,6 +693,11 @@ class State:
 
     def _skip_leases(self, operation: ops.SkipLeases, _: int) -> None:
         self.next_lease_id = operation.next_id
+        if operation.books is not None:
+            books.load(self, operation.books)
+            for queue in self.queues.values():
+                backlog.follow_queue(self, queue)
+
         for group in self.groups.values():
             if group.limits is not None:
                 group.limits.lanes = None  # They cannot follow the leases of another leader.

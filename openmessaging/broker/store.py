@@ -67,7 +67,7 @@ class Store:
         self.maintenance = maintenance
         self.mailboxes = Mailboxes()
         self.direct_requests = DirectRequests(runner, self.mailboxes)
-        maintenance.on_round = self.direct_requests.record
+        maintenance.each_round.append(self.direct_requests.record)
         self._lock = lock
         self._track = track
         self._in_flight: InFlightTracker | None = None

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from collections import Counter
 
+from openmessaging.broker.bookkeeping import QUEUE_DELETED, Loss
 from openmessaging.broker.runner import Runner
-from openmessaging.broker.state import QUEUE_DELETED, Loss
 from openmessaging.model.driver.accounting import DropReason
 
 _LOG = logging.getLogger("openmessaging.store")

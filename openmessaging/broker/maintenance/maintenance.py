@@ -26,7 +26,6 @@ from openmessaging.broker.maintenance.writeback import Writeback
 from openmessaging.broker.receiving import downtime
 from openmessaging.broker.routes.router import Router
 from openmessaging.broker.runner import COMMIT_DELAY, Runner
-from openmessaging.broker.wakeups import do_nothing
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.storage.index import IndexDamaged
 from openmessaging.storage.memory import MemorySnapshots
@@ -106,8 +105,8 @@ class Maintenance:
         """Entries between snapshots, for stores that must open quickly; None: `SNAPSHOT_ENTRIES`."""
         self.signer: Signer | None = None
         """Signs the log, if proofs are on."""
-        self.on_round: Callable[[], object] = do_nothing
-        """Called in each full round."""
+        self.each_round: list[Callable[[], object]] = [self._loss_log.write]
+        """These are called in each full round."""
         runner.alarm.on_urgent = self._on_urgent
         runner.alarm.on_soon = self._wake.set
         self.router.on_ready = self._wake.set
@@ -277,8 +276,8 @@ class Maintenance:
 
     def _do_periodic_work(self) -> None:
         runner = self._runner
-        self.on_round()
-        self._loss_log.write()
+        for work in self.each_round:
+            work()
         merge_timers(runner.engine.timers, runner.lock, runner.clock)
         grown = runner.storage.max_position() - self._snapshot_position
         entries = runner.storage.max_index() - self._snapshot_index

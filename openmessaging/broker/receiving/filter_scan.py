@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from openmessaging.broker import ranges
+from openmessaging.broker import bookkeeping, ranges
 from openmessaging.broker.entry import Select, Skip
 from openmessaging.broker.group import HeldLease
 from openmessaging.broker.receiving import reserved
@@ -119,7 +119,7 @@ def apply_select(state: State, operation: Select, now_ms: int) -> None:
     group = state.groups[operation.group_id]
     cursor = group.by_partition[operation.partition_id]
     missed = operation.end - cursor.next - ranges.size(operation.found)
-    state.record_departures(cursor.partition, group, missed, DropReason.FILTERED)
+    bookkeeping.record(state, cursor.partition, group, missed, DropReason.FILTERED)
     cursor.deliver(cursor.next, operation.end)
     if operation.lease_id:
         state.next_lease_id = operation.lease_id + 1
@@ -155,7 +155,7 @@ def apply_skip(state: State, operation: Skip, _: int) -> None:
             cursor.keys.skipped(start, end)
 
     reason = operation.reason or DropReason.FILTERED
-    state.record_departures(cursor.partition, group, before - cursor.unsettled(), reason)
+    bookkeeping.record(state, cursor.partition, group, before - cursor.unsettled(), reason)
     state.woken.add(group.id)
 
 

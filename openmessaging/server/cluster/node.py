@@ -12,6 +12,7 @@ from typing import cast
 
 import msgspec
 
+from openmessaging.broker.leader import UpgradedFollowers
 from openmessaging.broker.replicated import ReplicatedStore
 from openmessaging.broker.store import Store
 from openmessaging.drivers.embedded.aio import EmbeddedDriver
@@ -50,7 +51,7 @@ _UNFIT_TO_LEAD = frozenset(("low", "full", "gone", "failed"))
 _TASK_LIMITS_REVISION = 1
 """The first `REVISION` that can store the limits of tasks."""
 _BACKLOG_LIMITS_REVISION = 2
-"""The first that can store the limits on a backlog."""
+"""The first that can store the limits on a backlog, and that keeps books."""
 
 
 class ClusterNode(Node):
@@ -176,6 +177,7 @@ class ClusterNode(Node):
         driver.outdated_nodes = store.maintenance.reclaimer.retention.outdated_nodes = self.outdated_nodes
         driver.nodes_without_limits = partial(self._nodes_before, _TASK_LIMITS_REVISION)
         driver.nodes_without_backlog_limits = partial(self._nodes_before, _BACKLOG_LIMITS_REVISION)
+        store.maintenance.each_round.append(UpgradedFollowers(store.runner, driver.nodes_without_backlog_limits).check)
         return EmbeddedDriver(driver)
 
     def outdated_nodes(self) -> list[str]:
