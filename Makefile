@@ -6,7 +6,7 @@ PYTHON ?= $(shell for name in python$$(cat .python-version) python3; do \
 SEED ?=
 SEEDS ?= 1000
 FIRST ?= 0
-SIMULATIONS ?= storage broker order filters transactions time clock_jumps routing calls durable_calls tables backups sizes interrupts listeners throttles topics jobs cluster
+SIMULATIONS ?= storage broker books order filters transactions time clock_jumps routing calls durable_calls tables backups sizes interrupts listeners throttles topics jobs cluster
 SYSTEMS ?= embedded oms http redis nats postgresql rabbitmq kafka
 # The clients' own tests start this `oms serve`.
 CLIENT := OMS=$(abspath .venv/bin/oms) $(MAKE) --no-print-directory -C

@@ -1,9 +1,9 @@
 """Simulation of the broker and storage under disk faults, checked against a model of the delivery guarantees.
 
 Safety, at every step: a received message was sent, with the same bytes and id; a flushed settlement is never undone;
-the messages of a key arrive in order, one at a time. Liveness, at the end and without faults: each group has received
-or dead-lettered every confirmed send. After bit flips the same holds, or the damage is reported with its position
-(`rot.py`).
+the messages of a key arrive in order, one at a time; each group's books account for every stored message. Liveness,
+at the end and without faults: each group has received or dead-lettered every confirmed send. After bit flips the same
+holds, or the damage is reported with its position (`rot.py`).
 """
 
 from __future__ import annotations
@@ -103,6 +103,7 @@ class BrokerRun(DiskFaults):
         actions = self._actions()
         for _ in range(steps):
             self.random.choice(actions)()
+            self.consumers.check_books()
         self._heal_and_drain()
         return self.disk.trace_hash()
 

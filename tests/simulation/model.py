@@ -8,11 +8,14 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from openmessaging.broker.admin import Admin
+from openmessaging.broker.books import group_counts
+from openmessaging.broker.queue import Queue
+from openmessaging.broker.state import State
 from openmessaging.broker.store import Store
 from openmessaging.broker.wakeups import Wake
 from openmessaging.model.batch import BatchHeader, decode
 from openmessaging.model.message import Record
-from openmessaging.model.spi import Backoff, Delivery, GroupConfig, SubscriptionSpec
+from openmessaging.model.spi import Backoff, Delivery, GroupConfig, MessageCounts, SubscriptionSpec
 from openmessaging.simulation.clock import SimulatedClock
 
 Item = tuple[str, str | None, bytes]
@@ -47,6 +50,7 @@ class DeliveryModel:
         self._settled: dict[str, set[str]] = {name: set() for name in configs}
         self._durable: dict[str, set[str]] = {name: set() for name in configs}
         self._got: dict[str, set[str]] = {name: set() for name in configs}
+        self._ever_settled: dict[str, set[str]] = {name: set() for name in configs}
         self._last: dict[tuple[str, str], int] = {}
 
     def sending(self, items: Iterable[Item]) -> None:
@@ -102,6 +106,7 @@ class DeliveryModel:
         """Record an ack: the message must not be redelivered before a restart."""
         self.lapsed(name, held)
         self._settled[name].add(held.message_id)
+        self._ever_settled[name].add(held.message_id)
 
     def flushed(self) -> None:
         """Record that all settlements are durable."""
@@ -125,6 +130,13 @@ class DeliveryModel:
         assert message_id in self._bodies, f"{message_id} in the dead-letter queue was never sent"
         assert body == self._bodies[message_id][1], f"{message_id} was dead-lettered with another body"
         self._got[name].add(message_id)
+
+    def check_counts(self, name: str, counts: MessageCounts) -> None:
+        """Check a group's counts against what is certain and what is possible."""
+        assert len(self._sent) <= counts.accepted <= len(self._bodies), f"books: {name} has {counts}"
+        assert len(self._durable[name]) <= counts.settled <= len(self._ever_settled[name]), (
+            f"books: {name} has {counts}"
+        )
 
     def check_complete(self, name: str, lost: int = 0) -> None:
         """Check that every confirmed message was received or dead-lettered, except `lost` reported as damaged."""
@@ -167,6 +179,12 @@ class Consumers:
         """The positions of reported damage."""
         found = self.runner.contents.damaged.values()
         return [f"partition {partition_id}, offset {entry.base_offset}" for partition_id, entry in found]
+
+    def check_books(self) -> None:
+        """Check the books of all groups, without changing the store."""
+        check_balance(self.runner.engine)
+        for name in self.groups:
+            self._model.check_counts(name, group_counts(self.runner.engine.group(QUEUE, name)))
 
     def _lost(self, queue: str) -> int:
         """Count a queue's messages that were reported as damaged."""
@@ -231,6 +249,25 @@ class Consumers:
                 for place in range(delivery.first, delivery.last):
                     message_id, record = _message(header, records, place)
                     self._model.dead(name, message_id, record.data)
+
+
+def check_balance(state: State) -> None:
+    """Check that each group accounts for every offset of its queue, and for every message of its dead-letter queue.
+
+    This holds for groups that start at the first message and are never moved back.
+    """
+    for group in state.groups.values():
+        counts = group_counts(group)
+        stored = sum(partition.end for partition in group.queue.partitions) - _before_first_group(group.queue)
+        assert counts.accepted == stored, f"books: {group.name} has {counts} for {stored} messages"
+
+        letters = state.queues.get(group.dead_letter_queue)
+        dead = 0 if letters is None else letters.partitions[0].end
+        assert counts.dead == dead, f"books: {group.name} has {counts} for {dead} dead letters"
+
+
+def _before_first_group(queue: Queue) -> int:
+    return sum(queue.books.dropped.get(reason, 0) for reason in ("purged", "retention", "trimmed"))
 
 
 def _message(header: BatchHeader, records: list[Record], place: int) -> tuple[str, Record]:

@@ -1,5 +1,6 @@
 import pytest
 
+from openmessaging.broker import bookkeeping, books
 from openmessaging.simulation.disk import SimulatedFile
 from openmessaging.simulation.seeds import run_seed
 from tests.simulation.broker import BrokerRun
@@ -20,6 +21,12 @@ def test_a_disk_that_does_not_sync_is_detected(monkeypatch):
     monkeypatch.setattr(SimulatedFile, "write_durable", SimulatedFile.write_at)
     monkeypatch.setattr(SimulatedFile, "sync", lambda self: None)
     assert finds(BrokerRun, counts=bool)
+
+
+@pytest.mark.parametrize("mistake", [(bookkeeping, "record_dead_letters"), (books, "load")], ids=lambda each: each[1])
+def test_a_mistake_in_the_books_is_detected(mistake, monkeypatch):
+    monkeypatch.setattr(*mistake, lambda *_: None)
+    assert finds(BrokerRun)
 
 
 def test_a_damaged_index_does_not_keep_a_store_closed_that_has_copies_to_replay() -> None:

@@ -22,6 +22,7 @@ from tests.simulation.cluster.faults import Fault
 from tests.simulation.cluster.replica_node import SEGMENT_BYTES, ReplicaNode
 from tests.simulation.cluster.run import Run
 from tests.simulation.cluster.workloads import OPTIONAL, Orders, Workload
+from tests.simulation.model import check_balance
 
 OPTIONS = StoreOptions(segment_bytes=SEGMENT_BYTES)
 LEADERSHIP_ERRORS = (1503, 1504)
@@ -106,6 +107,7 @@ class BrokerNode(ReplicaNode):
         if index != self._compared:
             self._compared = index
             self.cluster.invariants.applied(self, log.history.term_at(index), index, state.engine.snapshot())
+            check_balance(state.engine)
 
     def stored(self) -> dict[tuple[int, int], bytes]:
         """The batch of every message that can still be read, through this node's index, by partition id and offset."""

@@ -16,7 +16,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from openmessaging.broker import snapshot, store
+from openmessaging.broker import bookkeeping, books, replicated, snapshot, store
 from openmessaging.broker.kafka import transactions
 from openmessaging.broker.leader import LeaderRunner
 from openmessaging.broker.queue import Partition
@@ -158,6 +158,11 @@ def _core(function: str, wrong: Function, level: str = "core") -> Mistake:
     return Mistake(level, Core, function, wrong)
 
 
+def _begins_without_books(right: Function, *arguments: Any) -> Any:
+    with patch.object(books, "dump", _returns(books.AllBooks())):
+        return right(*arguments)
+
+
 MISTAKES = {
     # Elections
     "vote sent before it is saved": _core("_must_hold_messages", _returns(False)),
@@ -255,6 +260,10 @@ MISTAKES = {
     "follower's index ignores moved batches": Mistake(
         "broker", ReplicatedStore, "apply", _without(PartitionIndexes, "relocate")
     ),
+    "books lost at a fail-over": Mistake("broker", replicated, "_decide_begin", _begins_without_books),
+    "books not loaded from a snapshot": Mistake("broker", snapshot, "_load", _without(books, "load")),
+    "purged messages not in the books": Mistake("broker", bookkeeping, "record_trim", _returns(None)),
+    "dead letters not in the books": Mistake("broker", bookkeeping, "record_dead_letters", _returns(None)),
     # Kafka's protocol
     "aborted batches not hidden": Mistake("kafka", Partition, "hides", _returns(False)),
     "batch stored outside its transaction": Mistake("kafka", transactions, "check_batch", _returns(None)),

@@ -20,7 +20,15 @@ from openmessaging.model.driver.schedule import ScheduleSpec
 from openmessaging.model.driver.transaction import Preparation, TransactionCheck
 from openmessaging.model.errors import OMSRuntimeException, OMSTransactionException, error
 from openmessaging.model.message import Record
-from openmessaging.model.spi import Backoff, Delivery, GroupConfig, OutgoingBatch, SubscriptionSpec, Unique
+from openmessaging.model.spi import (
+    Backoff,
+    Delivery,
+    GroupConfig,
+    MessageCounts,
+    OutgoingBatch,
+    SubscriptionSpec,
+    Unique,
+)
 from openmessaging.model.timing import Timing, pack_times
 from tests.simulation.broker import SHARED
 from tests.simulation.time import DelayedMessage, DelayModel, ExpectedSchedule, Fired, Occurrence, ScheduleModel
@@ -172,6 +180,8 @@ class Orders(Workload):
         self._held: list[Stored] = []
         self._leased_until: dict[str, int] = {}
         self._end = 0
+        self._may_be_settled: set[str] = set()
+        self._settled: set[str] = set()
 
     def _actions(self) -> Sequence[Callable[[], object]]:
         return [self._send, self._send, self._fetch, self._consume, self._consume, self._describe]
@@ -194,10 +204,18 @@ class Orders(Workload):
             self.history.sent(*name)
 
     def _describe(self) -> None:
-        ((_, end),) = self.driver.describe_queue(self.QUEUE).offsets
+        info = self.driver.describe_queue(self.QUEUE)
+        ((_, end),) = info.offsets
         self._answered("descriptions")
         assert end >= self._end, f"stale read: the queue is said to end at {end}, after it had reached {self._end}"
         self._end = end
+        self._check_counts(info.counts)
+
+    def _check_counts(self, counts: MessageCounts) -> None:
+        assert self._end <= counts.accepted <= self._sequence, f"books: {counts} for {self._end} confirmed messages"
+        is_possible = len(self._settled) <= counts.settled <= len(self._may_be_settled)
+        assert is_possible, f"books: {counts} for {len(self._settled)} confirmed acknowledgements"
+        assert not counts.dropped, f"books: {counts}, although nothing was dropped"
 
     def _fetch(self) -> None:
         until_ms = self._now_ms() + int(GROUP.invisible_time * 1000)
@@ -216,11 +234,13 @@ class Orders(Workload):
                 if self.random.random() < 0.1:
                     self._nack(each)
                 else:
+                    self._may_be_settled.add(each.name)
                     self.driver.runner.ack(self._group_id, each.lease_id, [each.offset])
                     acknowledged.append(each)
         self.driver.runner.flush()
         self._answered("acknowledgements confirmed", len(acknowledged))
         for each in acknowledged:
+            self._settled.add(each.name)
             self.history.acknowledged(str(each.record.message_key), int(each.name))
         self._fetch()
 
@@ -234,8 +254,10 @@ class Orders(Workload):
         self._consume()
         while self._held:
             self._consume()
-        if self.driver.describe_group(self.QUEUE, "workers").lag:
+        group = self.driver.describe_group(self.QUEUE, "workers")
+        if group.lag:
             return False
+        self._check_counts(group.counts)
         verdict = self.history.check()
         assert verdict.valid, f"delivery: {verdict}"
         self.reached["messages redelivered"] += verdict.redelivered
@@ -487,4 +509,56 @@ class Tables(Workload):
         return True
 
 
-OPTIONAL: tuple[type[Workload], ...] = (Resends, Transactions, Timers, Schedules, Routes, Tables)
+class Drops(Workload):
+    """A queue with a limit, whose messages are rejected or purged. No leader forgets either the limit or a drop."""
+
+    QUEUE = "default://limited"
+    LIMIT = 6
+    queues: ClassVar = {QUEUE: {"max_backlog": LIMIT}}
+
+    def __init__(self, random: Random, reached: Counter[str]) -> None:
+        super().__init__(random, reached)
+        self._rejected = 0
+        self._purged = 0
+
+    def _actions(self) -> Sequence[Callable[[], object]]:
+        return [self._send, self._send, self._send, self._reject, self._purge, self._check]
+
+    def _send(self) -> None:
+        for _ in range(3):
+            with self._unless(1502):
+                self.driver.send([self._outgoing(self.QUEUE, self._name())])
+
+    def _reject(self) -> None:
+        for each in self._receive(self.QUEUE, 1):
+            with self._unless(1418):
+                receipt = self._group_id, each.lease_id, [each.offset]
+                self.driver.runner.update_lease(lambda engine, now, it=receipt: engine.decide_reject(now, *it, ""))
+                self.driver.runner.flush()
+                self._answered("dead letters confirmed")
+                self._rejected += 1
+
+    def _purge(self) -> None:
+        before = self._check()
+        self.driver.purge_queue(self.QUEUE)
+        self._answered("purges confirmed")
+        self._purged = before.accepted - before.dead
+
+    def _check(self) -> MessageCounts:
+        info = self.driver.describe_queue(self.QUEUE)
+        self._answered("descriptions")
+
+        counts = info.counts
+        assert info.backlog.messages <= self.LIMIT, f"limits: the backlog is {info.backlog}"
+        assert counts.accepted == info.offsets[0][1], f"books: {counts} for the offsets {info.offsets}"
+        assert counts.dead >= self._rejected, f"books: {counts} after {self._rejected} dead letters"
+        gone = counts.dropped.get("purged", 0) + counts.dead
+        assert gone >= self._purged + self._rejected, f"books: {counts} after {self._purged} were purged"
+        return counts
+
+    def _drain(self) -> bool:
+        self._check()
+        return True
+
+
+OPTIONAL: tuple[type[Workload], ...] = (Resends, Transactions, Timers, Schedules, Routes, Tables, Drops)
