@@ -277,6 +277,7 @@ nav:
               - design/replication.md
               - design/raft.md
               - design/failover.md
+              - design/clock.md
           - The server:
               - design/protocol.md
               - design/kafka-protocol.md

@@ -480,8 +480,15 @@ class StoredContents:
         return found
 
     def store_ms(self, partition_id: int, offset: int) -> int:
-        """Return the time at which a message was stored."""
-        return self.entry(partition_id, offset).timestamp_ms
+        """Return the time at which a message was stored. It differs from `storeTimestamp` if the clock was wrong."""
+        return self.date_of(partition_id, self.entry(partition_id, offset))
+
+    def date_of(self, partition_id: int, entry: IndexEntry) -> int:
+        """Return `store_ms` for a batch."""
+        try:
+            return self._indexes.date_of(partition_id, entry)
+        except IndexDamaged:  # The damage is in another entry, and is repaired when that one is needed.
+            return entry.timestamp_ms
 
     def size(self, partition_id: int, start: int, end: int) -> int:
         """Return the bytes of the batches that end after `start`, but not after `end`.

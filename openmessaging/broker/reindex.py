@@ -43,9 +43,10 @@ def rebuild_indexes(
     """
     for partition_id in partition_ids:
         indexes.drop(partition_id)
-    if compacted := [number for number in partition_ids if engine.partitions[number].generation]:
-        _rebuild(storage, indexes, engine, to_index, compacted, kept=True)
-    _rebuild(storage, indexes, engine, to_index, partition_ids, kept=False)
+    with indexes.rebuilding():
+        if compacted := [number for number in partition_ids if engine.partitions[number].generation]:
+            _rebuild(storage, indexes, engine, to_index, compacted, kept=True)
+        _rebuild(storage, indexes, engine, to_index, partition_ids, kept=False)
     for number in compacted:
         engine.partitions[number].indexed = engine.partitions[number].generation
 

@@ -20,9 +20,10 @@ from typing import TYPE_CHECKING
 from openmessaging.broker import books, full_disk
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry, Reclaim, SetBack, SkipLeases, decode
+from openmessaging.broker.entry import Entry, Reclaim, SkipLeases, decode
 from openmessaging.broker.jobs.index import remove_index
 from openmessaging.broker.leader import LeaderRunner, LeaderStore
+from openmessaging.broker.maintenance.clock_jumps import decide_set_back
 from openmessaging.broker.maintenance.maintenance import (
     FAILOVER_SNAPSHOT_ENTRIES,
     ROUND,
@@ -32,7 +33,7 @@ from openmessaging.broker.maintenance.maintenance import (
 )
 from openmessaging.broker.rebuild import rebuild_state
 from openmessaging.broker.receiving import downtime, in_flight
-from openmessaging.broker.runner import SET_BACK_MS, store_closed
+from openmessaging.broker.runner import store_closed
 from openmessaging.broker.store import StoreOptions, check_begin, load_state, open_signer, skip_leases, take_over
 from openmessaging.broker.timers import delays
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
@@ -175,7 +176,9 @@ class ReplicatedStore:
         if self.signer is not None:
             self.signer.reload()
 
-        self._loaded = applier = load_state(self._disk, self._directory, log, found, self._options, self._chance)
+        self._loaded = applier = load_state(
+            self._disk, self._directory, log, found, self._options, self._chance, self._clock
+        )
         if applier.timers_stale:  # they are read through the index, and a leader's may point beyond this log
             applier.stale.update(each.id for each in delays.pending_partitions(applier.engine))
 
@@ -275,7 +278,7 @@ class ReplicatedStore:
         applier = self._applier
         log = applier.storage
         engine = applier.engine
-        applier.indexes.drain()
+        applier.indexes.check_clock()
         if not self._has_replayed():
             return
 
@@ -356,7 +359,7 @@ class ReplicatedStore:
         try:
             store = LeaderStore(runner, Maintenance(runner, self._snapshots, self._snapshot_index, "always", 0), None)
             downtime.extend_leases(runner, self._clock.now_ms())
-            runner.change(partial(_decide_begin, last_ms, self._chance))
+            runner.change(partial(_decide_begin, runner, last_ms, self._chance))
             # Only a former single node has an in-flight file.
             take_over(runner, in_flight.left_behind(self._disk, self._directory)[0])
             in_flight.forget(self._disk, self._directory)
@@ -372,13 +375,10 @@ class ReplicatedStore:
         return store
 
 
-def _decide_begin(last_ms: int, chance: random.Random, engine: Engine, now_ms: int) -> Entry:
-    """Return a new leader's first entry. A clock that is behind the last leader's counts as set back."""
+def _decide_begin(runner: LeaderRunner, last_ms: int, chance: random.Random, engine: Engine, now_ms: int) -> Entry:
+    """Return a new leader's first entry."""
     skip = SkipLeases(skip_leases(engine, chance).next_id, books.dump(engine))
-    behind_ms = last_ms - now_ms
-    if behind_ms > SET_BACK_MS:
-        return Entry(now_ms, (skip, SetBack(behind_ms)))
-    return Entry(now_ms, (skip,))
+    return Entry(now_ms, (skip, *decide_set_back(runner, last_ms, now_ms)))
 
 
 def _read_index(replica: Replica, storage: Storage) -> None:

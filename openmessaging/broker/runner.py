@@ -110,7 +110,7 @@ class Runner:
         self.assigned: set[tuple[str, str]] = set()
         """(queue, group) of the groups whose partitions are assigned to Kafka consumers."""
 
-        self.live = LiveBytes(engine, self.indexes, self.lock, clock)
+        self.live = LiveBytes(engine, self.indexes, self.lock)
         self.rewriting: dict[int, int] = {}
         """The log index at which each running pass of maintenance began, by partition id."""
         self.rewritten_bytes = 0

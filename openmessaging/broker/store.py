@@ -21,6 +21,7 @@ from openmessaging.broker.draft import Limits
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, OpenProducer, Retry, SkipLeases
 from openmessaging.broker.group import Group
+from openmessaging.broker.maintenance.clock_jumps import follow_last_entry
 from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.maintenance import Maintenance
 from openmessaging.broker.options import StoreOptions as StoreOptions
@@ -170,11 +171,12 @@ def open_store(
         check_begin(storage, found, snapshots.problems)
         if signer is not None:
             signer.check(storage)
-        applier = load_state(disk, directory, storage, found, options, chance)
+        applier = load_state(disk, directory, storage, found, options, chance, clock)
         applier.replay(storage.max_index())
         storage.keep_headroom()
         runner = Runner(storage, applier, clock, durable=options.flush == "always")
         downtime.extend_leases(runner, opening_ms)
+        follow_last_entry(runner)
         left, lasts = in_flight.left_behind(disk, directory)
         take_over(runner, left)
         in_flight.forget(disk, directory)
@@ -204,7 +206,7 @@ def open_memory(
     clock = clock or SystemClock()
     chance = chance or random.SystemRandom()
     storage = MemoryLog()
-    runner = Runner(storage, load_state(None, "", storage, None, options, chance), clock, durable=False)
+    runner = Runner(storage, load_state(None, "", storage, None, options, chance, clock), clock, durable=False)
     snapshots = MemorySnapshots()
     runner.rebuild_state = partial(rebuild_state, snapshots)
     runner.store_id = partial(format, chance.getrandbits(64), "016x")
@@ -257,9 +259,10 @@ def load_state(
     found: tuple[int, bytes] | None,
     options: StoreOptions,
     chance: random.Random,
+    clock: Clock | None = None,
 ) -> Applier:
     """Load a snapshot, if any, with the directory's indexes and timers. Raises as `Applier`."""
-    indexes = PartitionIndexes(disk, os.path.join(directory, "index"))
+    indexes = PartitionIndexes(disk, os.path.join(directory, "index"), clock)
     timers = TimerIndex(disk, os.path.join(directory, "timers"))
     limits = Limits(auto_create=options.auto_create, default_partitions=options.partitions)
     return Applier(storage, indexes, timers, found, limits, chance)

@@ -7,9 +7,12 @@ An index file is a cache of the log, with a CRC per entry:
 
 index/<partition id>.idx, integers big-endian
 
-0         8         10         12      16             24       512
-| magic   | version | ~version | zeros | partition id | CRC    |
-| OMS-IDX | u16     | u16      | 4     | u64          | u32    |
+0         8         10         12      16             24    28      508         512
+| magic   | version | ~version | zeros | partition id | CRC | falls | their CRC |
+| OMS-IDX | u16     | u16      | 4     | u64          | u32 | 480   | u32       |
+
+The falls of the clock (see `dating.py`) are up to 20 times | offset u64 | from u64 | to u64 |, and then zeros. Without
+any, their CRC is 0. Releases up to 0.5.0 take a header with falls for damaged, and rebuild the index from the log.
 
 entry n at 512 + 32 n, so that it never crosses a sector and can be replaced in place
 | base offset 48 bits, time high 16 | position u64 | time low 32, count 32 | size u32 | CRC-32C u32 |
@@ -24,7 +27,7 @@ import threading
 from array import array
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -33,8 +36,11 @@ import msgspec
 
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.storage.cache import BlockCache, OpenFiles
+from openmessaging.storage.clock_watch import JUMP_MS, ClockWatch, Jump
+from openmessaging.storage.dating import Dating, Fall
 from openmessaging.storage.files import failed
 from openmessaging.storage.segment.format import newer_format
+from openmessaging.system.clock import Clock, SystemClock
 from openmessaging.system.disk import Disk, File
 
 FORMAT = 1
@@ -45,6 +51,9 @@ _HEADER = struct.Struct(">8sHH4xQ")
 _ENTRY = struct.Struct(">QQQII")
 _FIELDS = struct.Struct(">QQQI")
 _CRC = struct.Struct(">I")
+_FALL = struct.Struct(">QQQ")
+_FALLS_AT = _HEADER.size + _CRC.size
+_MAX_FALLS = 20
 _MAGIC = b"OMS-IDX\0"
 SUFFIX = ".idx"
 
@@ -61,7 +70,12 @@ _COPY_ENTRIES = 32_768
 """The number of entries that are copied at a time when a file is rewritten."""
 _MAX_REWRITE_BUFFERED = 4_096
 _MAX_HINTS = 64
+_TRUSTED_AFTER_MS = 3_600_000
+"""Once the clock has run on for so long after a fall, no further partition records that fall."""
 _extend = google_crc32c.extend
+
+
+_NO_FALL = Jump(0, 0)
 
 
 class IndexEntry(msgspec.Struct, frozen=True, gc=False):
@@ -72,6 +86,7 @@ class IndexEntry(msgspec.Struct, frozen=True, gc=False):
     position: int
     size: int
     timestamp_ms: int
+    """What the clock showed when it was stored. `PartitionIndexes.date_of` makes up for a wrong clock."""
 
 
 class Size(NamedTuple):
@@ -93,10 +108,17 @@ class IndexDamaged(OMSRuntimeException):
         self.partition_id = partition_id
 
 
-def encode_header(partition_id: int) -> bytes:
+def encode_header(partition_id: int, falls: Sequence[Fall] = ()) -> bytes:
     """Return the first sector of an index file."""
     fields = _HEADER.pack(_MAGIC, FORMAT, FORMAT ^ 0xFFFF, partition_id)
-    return (fields + _CRC.pack(google_crc32c.value(fields))).ljust(HEADER_BYTES, b"\0")
+    packed = b"".join([_FALL.pack(*fall) for fall in falls])
+    header = fields + _CRC.pack(google_crc32c.value(fields)) + packed
+    return header.ljust(HEADER_BYTES - _CRC.size, b"\0") + _CRC.pack(google_crc32c.value(packed))
+
+
+def _falls_in(header: bytes) -> list[Fall]:
+    slots = _FALL.iter_unpack(header[_FALLS_AT : _FALLS_AT + _MAX_FALLS * _FALL.size])
+    return [Fall(*slot) for slot in slots if any(slot)]
 
 
 def check_header(data: bytes, partition_id: int, path: str) -> str | None:
@@ -110,7 +132,8 @@ def check_header(data: bytes, partition_id: int, path: str) -> str | None:
     magic, version, complement, _ = _HEADER.unpack_from(data)
     if magic == _MAGIC and version ^ complement == 0xFFFF and version != FORMAT:
         raise newer_format(path, version, FORMAT)
-    return None if data[:HEADER_BYTES] == encode_header(partition_id) else "its header is damaged"
+    is_intact = data[:HEADER_BYTES] == encode_header(partition_id, _falls_in(data))
+    return None if is_intact else "its header is damaged"
 
 
 def entry_is_whole(data: bytes, at: int, seed: int) -> bool:
@@ -150,6 +173,8 @@ class IndexFile:
         "_sums",
         "_window",
         "end_offset",
+        "falls",
+        "falls_changed",
         "first",
         "last_ms",
         "partition_id",
@@ -175,6 +200,10 @@ class IndexFile:
         """Number of the first entry that was not trimmed."""
         self.end_offset = 0
         self.last_ms = 0
+        self.falls: list[Fall] = []
+        """Where the batches' times go back, in the order of the offsets."""
+        self.falls_changed = False
+        """Whether the file's header has yet to get them."""
         self.recent = IndexEntry(0, 0, 0, 0, 0)
         """The entry found last."""
         self.unsynced = True
@@ -200,6 +229,10 @@ class IndexFile:
 
     def spill(self) -> None:
         """Write the entries in memory to the file, without a sync. After an OSError they stay in memory."""
+        if self.falls_changed and self.stored:
+            self.file().write_at(0, [encode_header(self.partition_id, self.falls)])
+            self.falls_changed = False
+            self.unsynced = True
         if not self.tail:
             return
 
@@ -207,13 +240,26 @@ class IndexFile:
         file = self.file()
         if self.stored == 0:  # overwrite any stale file
             file.truncate(0)
-            file.write_at(0, [encode_header(self.partition_id), data])
+            file.write_at(0, [encode_header(self.partition_id, self.falls), data])
         else:
             file.write_at(HEADER_BYTES + self.stored * ENTRY_BYTES, [data])
 
         self.stored = self.total
         self.tail = []
         self.unsynced = True
+
+    def add_fall(self, fall: Fall) -> None:
+        """Record a fall before the next batch. A full header drops a trimmed fall, or else the smallest."""
+        if fall in self.falls:  # Adding the batch was interrupted.
+            return
+
+        falls = [*self.falls, fall]
+        if len(falls) > _MAX_FALLS:
+            is_trimmed = self.search(lambda entry: entry.base_offset >= falls[1].offset) == self.first
+            falls.remove(falls[0] if is_trimmed else min(falls, key=lambda each: each.depth_ms))
+
+        self.falls_changed = True
+        self.falls = falls
 
     def entry(self, number: int) -> IndexEntry:
         """Return an entry by its number. Raises IndexDamaged if it is corrupt."""
@@ -315,9 +361,13 @@ class IndexFile:
         first = block * BLOCK_ENTRIES
         return [self.entry(number).size for number in range(first, min(first + count, self.total))]
 
-    def search(self, holds: Callable[[IndexEntry], bool]) -> int:
-        """Return the number of the first entry that satisfies a monotonic predicate, or `total` if none does."""
-        low, high = self.first, self.total
+    def search(self, holds: Callable[[IndexEntry], bool], start: int = 0, end: int | None = None) -> int:
+        """Return the number of the first entry that satisfies a monotonic predicate, or the end if none does.
+
+        It looks at the entries in `[start, end)`, by default at all that were not trimmed.
+        """
+        low = max(start, self.first)
+        high = self.total if end is None else end
         while low < high:
             middle = (low + high) // 2
             if holds(self.entry(middle)):
@@ -370,9 +420,10 @@ class PartitionIndexes:
     Args:
         disk: The file system, or None to keep everything in memory.
         directory: The directory of the index files.
+        clock: The store's clock, which tells the times that lie in the future. By default, the system's.
     """
 
-    def __init__(self, disk: Disk | None, directory: str) -> None:
+    def __init__(self, disk: Disk | None, directory: str, clock: Clock | None = None) -> None:
         self._disk = disk
         self._directory = directory
         self._lock = threading.RLock()
@@ -386,6 +437,16 @@ class PartitionIndexes:
         self._new_files = True
         """Whether the directory needs a sync; initially true, to cover files of an earlier process."""
 
+        self.clock_watch = ClockWatch(clock or SystemClock())
+        self._seen_jump: Jump | None = None
+        self._last_ms = 0
+        """The time of the last batch of any partition."""
+        self._fall = _NO_FALL
+        """The last fall of the store's times. A partition that was empty or idle then cannot tell it from its own."""
+        self._is_rebuilding = False
+        self._future_seen = (0, 0)
+        """The last `_last_ms` that lay in the future, and when that was first seen."""
+
         if disk is not None:
             try:
                 disk.make_directory(directory)
@@ -393,7 +454,7 @@ class PartitionIndexes:
                 raise self._failed("create", failure) from failure
 
     def add(self, partition_id: int, base_offset: int, count: int, position: int, size: int, timestamp_ms: int) -> None:
-        """Add a partition's next batch. A timestamp below the previous one is raised to it.
+        """Add a partition's next batch. A time that is just below the previous one is raised to it.
 
         Raises IndexDamaged if `base_offset` is below the index's end.
         """
@@ -403,7 +464,7 @@ class PartitionIndexes:
             self.drain()
 
     def drain(self) -> None:
-        """Process the entries queued by `add`. Maintenance calls this so that senders need not."""
+        """Process the entries queued by `add`."""
         with self._lock:
             self._drain()
 
@@ -423,7 +484,11 @@ class PartitionIndexes:
                 added.popleft()
                 raise IndexDamaged(partition_id, f"offset {base_offset} was added after {partition.end_offset}")
 
-            last_ms = max(timestamp_ms, partition.last_ms)
+            last_ms = timestamp_ms
+            if last_ms < self._last_ms or last_ms < partition.last_ms or last_ms < self._fall.from_ms:
+                last_ms = self._stamp_after_fall(partition, base_offset, timestamp_ms)
+            self._last_ms = timestamp_ms
+
             entry = IndexEntry(base_offset, count, position, size, last_ms)
             # No signal handler can run between here and the next call, so the entry is added exactly once.
             partition.tail += (entry,)
@@ -440,6 +505,73 @@ class PartitionIndexes:
 
         if self._buffered > _MAX_BUFFERED:
             self._spill(list(self._partitions.values()))
+
+    def _stamp_after_fall(self, partition: IndexFile, base_offset: int, timestamp_ms: int) -> int:
+        """Return the time for a batch that is dated before an earlier one, and record a fall unless it is small."""
+        fall = Fall(base_offset, partition.last_ms, timestamp_ms)
+        if not self._is_rebuilding:
+            if timestamp_ms < self._last_ms - JUMP_MS:
+                self._fall = Jump(self._last_ms, timestamp_ms)
+            elif timestamp_ms > self._fall.to_ms + _TRUSTED_AFTER_MS:
+                self._fall = _NO_FALL
+
+            from_ms, to_ms = self._fall
+            is_recorded = bool(partition.falls) and partition.falls[-1].from_ms >= from_ms - JUMP_MS
+            is_first_since_fall = fall.depth_ms > JUMP_MS or not is_recorded
+            if is_first_since_fall and to_ms <= timestamp_ms < from_ms - JUMP_MS:
+                fall = Fall(base_offset, max(from_ms, partition.last_ms), to_ms)
+
+        if fall.depth_ms <= JUMP_MS:
+            return max(timestamp_ms, partition.last_ms)
+
+        partition.add_fall(fall)
+        return timestamp_ms
+
+    @contextlib.contextmanager
+    def rebuilding(self) -> Iterator[None]:
+        """Let old batches be added again, without taking their times for a fall of the store's clock."""
+        with self._lock:
+            self._drain()
+            last_ms = self._last_ms
+            self._is_rebuilding = True
+            try:
+                yield
+                self._drain()
+            finally:
+                self._is_rebuilding = False
+                self._last_ms = last_ms
+
+    def check_clock(self) -> int:
+        """Do as `drain`, look for a jump of the clock, and return the time. Call this at least once a second."""
+        with self._lock:
+            self._drain()
+            now_ms = self.clock_watch.now_ms()
+
+            jump = self.clock_watch.last_jump
+            if jump is not None and jump is not self._seen_jump:
+                self._seen_jump = jump
+                if jump.to_ms < jump.from_ms:
+                    self._fall = jump
+                    self._last_ms = min(self._last_ms, now_ms)
+
+            # A follower stores the batches of a leader whose clock is ahead.
+            if self._last_ms > now_ms + JUMP_MS and self._last_ms != self._future_seen[0]:
+                self._future_seen = self._last_ms, now_ms
+            return now_ms
+
+    def date_of(self, partition_id: int, entry: IndexEntry) -> int:
+        """Return when a batch was stored: its `timestamp_ms`, unless the clock was wrong. Raises IndexDamaged."""
+        with self._lock:
+            now_ms = self.check_clock()
+            partition = self._partitions.get(partition_id)
+            if partition is None or (not partition.falls and entry.timestamp_ms <= now_ms):
+                return entry.timestamp_ms
+            return self._dating(partition, now_ms).date_of(entry)
+
+    def _dating(self, partition: IndexFile, now_ms: int) -> Dating:
+        seen_ms = self._future_seen[1]
+        future_stored_ms = max(self.clock_watch.steady_since_ms, seen_ms if seen_ms <= now_ms else 0)
+        return Dating(partition, now_ms, min(future_stored_ms, now_ms))
 
     def find(self, partition_id: int, offset: int) -> IndexEntry | None:
         """Return the batch that holds an offset, or None. Raises IndexDamaged."""
@@ -550,7 +682,7 @@ class PartitionIndexes:
                     for data in partition.chunks(number):
                         new.copy(data)
                     self._files.forget(partition.path)  # Windows cannot replace an open file
-                    new.finish()
+                    new.finish(partition.falls)
                     self._new_files = True
             except OSError as failure:
                 new.discard()
@@ -569,13 +701,20 @@ class PartitionIndexes:
             partition.renumber(self._next_cache_id())
 
     def find_time(self, partition_id: int, timestamp_ms: int) -> IndexEntry | None:
-        """Return the first batch stored at or after a time, or None if all are older. Raises IndexDamaged."""
+        """Return the first batch whose `date_of` is at or after a time, or None if there is none.
+
+        Raises IndexDamaged.
+        """
         with self._lock:
-            self._drain()
+            now_ms = self.check_clock()
             partition = self._partitions.get(partition_id)
             if partition is None:
                 return None
-            number = partition.search(lambda entry: entry.timestamp_ms >= timestamp_ms)
+
+            if partition.falls or partition.last_ms > now_ms:
+                number = self._dating(partition, now_ms).first_since(timestamp_ms)
+            else:
+                number = partition.search(lambda entry: entry.timestamp_ms >= timestamp_ms)
             return partition.entry(number) if number < partition.total else None
 
     def relocate(self, partition_id: int, base_offset: int, position: int) -> bool:
@@ -679,11 +818,16 @@ class PartitionIndexes:
             try:
                 partition = IndexFile(partition_id, path, self._files, self._blocks, self._next_cache_id())
                 file = self._files.get(path)
-                problem = check_header(file.read_at(0, HEADER_BYTES), partition_id, path)
+                header = file.read_at(0, HEADER_BYTES)
+                problem = check_header(header, partition_id, path)
                 if problem is not None:
                     raise IndexDamaged(partition_id, f"{path}: {problem}")
                 partition.adopt(_count_before(file, partition_id, end_offset))
                 self._check_reach(partition, start_offset, end_offset)
+
+                falls = _falls_in(header)
+                partition.falls = [fall for fall in falls if fall.offset < end_offset]
+                partition.falls_changed = partition.falls != falls
                 file.truncate(HEADER_BYTES + partition.stored * ENTRY_BYTES)
             except OSError as failure:
                 raise self._failed("open", failure) from failure
@@ -748,7 +892,7 @@ class PartitionIndexes:
         temporary = partition.path + ".tmp"
         file = disk.open(temporary, create=True)
         file.truncate(0)
-        file.write_at(0, [encode_header(partition.partition_id)])
+        file.write_at(0, [encode_header(partition.partition_id, partition.falls)])
         end = HEADER_BYTES
         for data in partition.chunks(partition.first):
             file.write_at(end, [data])
@@ -825,10 +969,12 @@ class IndexRewrite:
         self._write(self._spill(self._disk), data)
         self.total += len(data) // ENTRY_BYTES
 
-    def finish(self) -> None:
-        """Sync and rename over the old file; the directory is not synced. Raises OSError."""
+    def finish(self, falls: Sequence[Fall]) -> None:
+        """Add the old file's falls, sync, and rename over that file. The directory is not synced. Raises OSError."""
         assert self._disk is not None
         file = self._spill(self._disk)
+        if falls:
+            file.write_at(0, [encode_header(self.partition_id, falls)])
         file.sync()
         file.close()
         self._file = None

@@ -5,6 +5,7 @@ The module also has `Flag`, a timed wait that another thread can end.
 
 from __future__ import annotations
 
+import sys
 import threading
 import time
 from contextlib import suppress
@@ -33,6 +34,15 @@ class SystemClock:
 
     monotonic = staticmethod(time.monotonic)
     """Seconds of the monotonic clock."""
+
+
+def uptime() -> float:
+    """Return seconds of a clock that cannot be set. Unlike the monotonic one, it goes on while the machine sleeps."""
+    if sys.platform == "linux":
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    if sys.platform == "darwin":
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    return time.monotonic()
 
 
 def timestamp_of(moment: datetime) -> float:

@@ -47,7 +47,7 @@ def test_a_commit_queue_by_queue_is_detected(monkeypatch):
 
 
 def test_a_store_that_forgets_what_it_stored_once_is_detected(monkeypatch):
-    monkeypatch.setattr(Deduplication, "find", lambda self, queue, unique, count, oldest_ms: None)
+    monkeypatch.setattr(Deduplication, "find", lambda *_: None)
     assert finds(TransactionRun)
 
 

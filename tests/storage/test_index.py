@@ -158,7 +158,7 @@ def test_after_a_crash_the_synced_part_is_taken_up(disk: SimulatedDisk) -> None:
         indexes = PartitionIndexes(disk, DIRECTORY)
         indexes.restore(1, 1_500)
         assert indexes.find(1, 1_500) is None
-        indexes.add(1, 1_500, 1, 5, 5, 5)
+        indexes.add(1, 1_500, 1, 5, 5, 5_000)
         entry = indexes.find(1, 1_500)
         assert entry is not None
         assert (entry.position, entry.timestamp_ms) == (5, 5_990)

@@ -15,6 +15,7 @@ from openmessaging.broker.entry import OpenProducer, RecordDeduplication
 from openmessaging.broker.paged_dict import PagedDict
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.spi import Original, Unique
+from openmessaging.storage.clock_watch import JUMP_MS
 
 MAX_PRODUCERS = 1_000
 """Maximum named producers; one more evicts the first, see `Deduplication.spared`."""
@@ -96,9 +97,11 @@ class Deduplication:
         """The next to be evicted comes first."""
         self.keys: dict[str, PagedDict[str, Place]] = {}
         """By queue; the oldest comes first."""
+        self.corrected_ms: int | None = None
+        """When the clock last jumped. The window of a key that is dated in the future counts from then. Soft state."""
 
-    def find(self, queue: str, unique: Unique, count: int, oldest_ms: int) -> Place | None:
-        """The location of an earlier duplicate, or None. Keys older than `oldest_ms` are ignored.
+    def find(self, queue: str, unique: Unique, count: int, now_ms: int, window_ms: int) -> Place | None:
+        """The location of an earlier duplicate, or None. Keys older than the window are ignored.
 
         Raises `Code.PRODUCER_ID_ALREADY_EXISTS` if the producer was fenced or evicted; `Code.BAD_PARAMETER` as
         `Recent.find`.
@@ -120,9 +123,14 @@ class Deduplication:
         if unique.key is not None:
             keys = self.keys.get(queue)
             place = keys.get(unique.key) if keys else None
-            if place is not None and place.store_ms >= oldest_ms:
+            if place is not None and self._stored_ms(place, now_ms) >= now_ms - window_ms:
                 return place
         return None
+
+    def _stored_ms(self, place: Place, now_ms: int) -> int:
+        if self.corrected_ms is not None and place.store_ms > now_ms + JUMP_MS:
+            return self.corrected_ms
+        return place.store_ms
 
     def kept_since(self, queue: str, oldest_ms: int, limit: int) -> int:
         """Return a time up to `oldest_ms`, such that not many more than `limit` of a queue's keys are older."""

@@ -20,6 +20,7 @@ from openmessaging.broker.offset_set import OffsetSet
 from openmessaging.broker.queue import Partition, Queue
 from openmessaging.model.dead_letter import undecided_warning
 from openmessaging.model.driver.transaction import SHARED_PRODUCER_ID
+from openmessaging.storage.clock_watch import JUMP_MS
 
 _LOG = logging.getLogger("openmessaging.store")
 MAX_DECIDED = 4_096
@@ -82,6 +83,8 @@ class PreparedMessages:
         self._holds = Holds()
         self._quiet_until_ms = 0
         """Before this time no check is counted and no message is given up. See `wait_for_holders`."""
+        self._ahead_ms: dict[str, int] = {}
+        """For each message that is dated in the future, how much earlier its deadlines are. See `follow_clock`."""
         self._shown_to: dict[str, set[str]] = {}
         """For each checked message of the shared producer id, the producers that have received its latest check."""
         self.checked_anonymously: set[str] = set()
@@ -128,6 +131,7 @@ class PreparedMessages:
         self._cancel_check(prepared)
         self._holds.discard(transaction_id)
         self._shown_to.pop(transaction_id, None)
+        self._ahead_ms.pop(transaction_id, None)
         self.checked_anonymously.discard(transaction_id)
 
         reason = self.giving_up.pop(transaction_id, None)
@@ -201,6 +205,16 @@ class PreparedMessages:
         if self.waiting:
             self._quiet_until_ms = max(self._quiet_until_ms, resumed_ms + HOLD_MS)
 
+    def follow_clock(self, now_ms: int) -> None:
+        """After a jump of the clock, count the deadlines of the messages that are dated in the future from now."""
+        self._quiet_until_ms = min(self._quiet_until_ms, now_ms + HOLD_MS)
+
+        before = self._ahead_ms
+        future = (each for each in self.waiting.values() if each.prepared_ms > now_ms + JUMP_MS)
+        self._ahead_ms = {each.transaction_id: each.prepared_ms - now_ms for each in future}
+        for transaction_id in before | self._ahead_ms:
+            self._set_deadlines(self.waiting[transaction_id])
+
     def uncounted(self, producer: str, asker: str, now_ms: int, count: int) -> Iterator[Prepared]:
         """Yield the messages about which a producer is asked without counting the check.
 
@@ -242,14 +256,20 @@ class PreparedMessages:
     def _set_deadlines(self, prepared: Prepared) -> None:
         """Schedule a message's next counted check, and the time at which it is given up."""
         transaction_id = prepared.transaction_id
+        ahead_ms = self._ahead_ms.get(transaction_id, 0)
+        expire_ms = prepared.expire_ms - ahead_ms
+        next_ms = prepared.next_ms
+        if next_ms >= prepared.prepared_ms:  # An earlier time was set after the clock's correction.
+            next_ms -= ahead_ms
+
         if transaction_id in self._holds:
-            self._ends.put(transaction_id, prepared.expire_ms)
+            self._ends.put(transaction_id, expire_ms)
             self._cancel_check(prepared)
         elif prepared.checks < prepared.limit:
-            self._ends.put(transaction_id, prepared.expire_ms)
-            self._checks.setdefault(prepared.producer, Deadlines()).put(transaction_id, prepared.next_ms)
+            self._ends.put(transaction_id, expire_ms)
+            self._checks.setdefault(prepared.producer, Deadlines()).put(transaction_id, next_ms)
         else:
-            self._ends.put(transaction_id, min(prepared.next_ms, prepared.expire_ms))
+            self._ends.put(transaction_id, min(next_ms, expire_ms))
             self._cancel_check(prepared)
 
     def _release(self, transaction_id: str) -> None:

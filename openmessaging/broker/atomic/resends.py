@@ -71,7 +71,9 @@ class ResendSearch:
     def _batches(self, number: int, start: int, end: int, since_ms: int) -> Iterator[tuple[_Identity, IndexEntry]]:
         """A partition's batches in `[start, end)` that were stored since a time, newest first."""
         indexes, storage = self._runner.indexes, self._runner.storage
-        while end > start and (entry := indexes.before(number, end)) is not None and entry.timestamp_ms >= since_ms:
+        while end > start and (entry := indexes.before(number, end)) is not None:
+            if entry.timestamp_ms < since_ms and indexes.date_of(number, entry) < since_ms:
+                return
             *_, born_ms, _, producer_id, epoch, first = HEADER.unpack(storage.read(entry.position, HEADER.size))
             yield (born_ms, producer_id, epoch, first), entry
             end = entry.base_offset

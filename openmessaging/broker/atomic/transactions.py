@@ -114,7 +114,7 @@ def _send(draft: Draft, state: State, outgoing: OutgoingBatch) -> Place | None:
     batch, window_ms = outgoing.batch, 0
     if unique.key is not None:
         window_ms = _window_ms(draft, outgoing)
-    place = state.once.find(outgoing.destination, unique, batch.count, draft.now_ms - window_ms)
+    place = state.once.find(outgoing.destination, unique, batch.count, draft.now_ms, window_ms)
     place = place or draft.remembered(outgoing.destination, unique)
     if place is not None:
         return place

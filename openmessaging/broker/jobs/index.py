@@ -47,6 +47,11 @@ _UNASKED_MS = 600_000
 """How long after the last question the index of a group without results is kept."""
 _ABSENCE_MS = 3_600_000
 """After this time, compaction may have removed deletions that the index has not read. They last for a day."""
+_WRONG_CLOCK_MS = 300_000
+"""After the clock was corrected by more than this, the index is built again.
+
+Its rows have the times of the wrong clock, and it has dropped the results that seemed to have lapsed.
+"""
 
 
 class IndexBehind(Exception):
@@ -63,6 +68,10 @@ class _Checkpoint(msgspec.Struct):
     groups: list[GroupProgress] = []
     dropped: list[GroupProgress] = []
     """Groups whose rows are still being deleted."""
+    used_ms: int = 0
+    """The time at which the index was last used."""
+    fell_from_ms: int = 0
+    """The time from which the clock was set back, until it is reached again."""
 
 
 class JobIndex:
@@ -313,10 +322,31 @@ class JobIndex:
         self._is_torn = True
         if self._database is None:
             self._open(now_ms)
+        self._follow_clock(now_ms)
         for group in self._with_rows_of_jobs():
             if len(group.unwritten) >= STEP // 2:
                 group.write()
         self._is_torn = False
+
+    def _follow_clock(self, now_ms: int) -> None:
+        """Begin again if the clock was set back, or has jumped forward to where it was before that."""
+        checkpoint = self._checkpoint
+        step_ms = now_ms - (checkpoint.used_ms or checkpoint.saved_ms)
+        has_caught_up = 0 < checkpoint.fell_from_ms <= now_ms
+        fell_from_ms = 0 if has_caught_up else checkpoint.fell_from_ms
+
+        was_set_back = step_ms < -_WRONG_CLOCK_MS
+        if was_set_back:
+            fell_from_ms = max(fell_from_ms, now_ms - step_ms)
+        if was_set_back or (has_caught_up and step_ms > _WRONG_CLOCK_MS):
+            _LOG.info("the index of jobs is built again, because the clock has jumped")
+            self._close()
+            remove_index(self._log)
+            self._open(now_ms)
+            self._no_save_before_ms = 0
+
+        self._checkpoint.used_ms = now_ms
+        self._checkpoint.fell_from_ms = fell_from_ms
 
     def _open(self, now_ms: int) -> None:
         self._database = Database(self.directory)

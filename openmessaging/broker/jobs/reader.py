@@ -21,13 +21,14 @@ class _StoredBatch(msgspec.Struct, gc=False):
     """A decoded batch, as the `Origin` of its messages."""
 
     entry: IndexEntry
+    stored_ms: int
     head: BatchHeader
     shared: dict[str, Any]
     records: list[Record]
 
     def header(self, name: str, position: int) -> Any:
         if name == "storeTimestamp":
-            return self.entry.timestamp_ms
+            return self.stored_ms
 
         if self.head.attributes & OWN_IDS and name in (self.records[position].headers or ()):
             return None  # The message was moved here, and has kept its own.
@@ -61,7 +62,7 @@ class MessageReader:
                 for offset in range(max(start, base), stop):
                     record = batch.records[offset - base]
                     if record is not HOLE:
-                        found.append((offset, entry.timestamp_ms, Message(record, "", batch, offset - base)))
+                        found.append((offset, batch.stored_ms, Message(record, "", batch, offset - base)))
 
             size += entry.size
             start = stop
@@ -77,12 +78,13 @@ class MessageReader:
         return found[0][2] if found else None
 
     def _decode(self, partition: Partition, entry: IndexEntry, alone: bool) -> _StoredBatch | None:
-        if self._last is not None and self._last.entry == entry:
+        stored_ms = self._contents.date_of(partition.id, entry)
+        if self._last is not None and self._last.entry == entry and self._last.stored_ms == stored_ms:
             return self._last
 
         data = self._contents.read(partition.id, entry, alone=alone)
         try:
-            self._last = _StoredBatch(entry, *(decode_one(data) or decode(data, check=False)))
+            self._last = _StoredBatch(entry, stored_ms, *(decode_one(data) or decode(data, check=False)))
         except OMSRuntimeException:
             return None
         return self._last

@@ -167,7 +167,11 @@ class Compactor(Rounds):
         if topic is None or (lag_ms := topic.settings.get("max.compaction.lag.ms")) is None:
             return inf
         oldest = self._runner.indexes.next(partition.id, partition.clean_end)
-        return inf if oldest is None else (oldest.timestamp_ms + int(lag_ms) - self._runner.clock.now_ms()) / 1000
+        if oldest is None:
+            return inf
+
+        stored_ms = self._runner.indexes.date_of(partition.id, oldest)
+        return (stored_ms + int(lag_ms) - self._runner.clock.now_ms()) / 1000
 
     def repair_indexes(self) -> None:
         """Rebuild indexes that a completed pass could not write, before a snapshot or the next pass needs them.
@@ -192,7 +196,7 @@ def _cleanable_end(runner: Runner, partition: Partition) -> int:
             if partition.transactions.end >= end:  # Kafka's readers need the last marker to reach the end
                 end -= 1
             if lag_ms := int(topic.settings.get("min.compaction.lag.ms", 0)):
-                end = min(end, runner.live.stored_before(partition, runner.clock.now_ms() - lag_ms))
+                end = min(end, runner.live.older_than(partition, lag_ms))
         if (seen := runner.views.earliest_end(partition.id, runner.clock.monotonic())) is not None:
             end = min(end, seen)
         return batch_end(runner, partition, end)
@@ -259,11 +263,12 @@ class Pass(Rewrite):
                 if not group.kafka_type and not any(cursor.committed for cursor in group.cursors)
             ]
             age_ms = int(float(queue.config.get("tombstone_age", 86_400)) * 1000)
-            return min(floors, default=self._end), runner.clock.now_ms() - age_ms
+            return min(floors, default=self._end), runner.indexes.clock_watch.ago(age_ms)
 
     def _survivors(self, stored: Stored, lost_before: tuple[int, int]) -> list[int]:
         """The places of a batch's messages that stay."""
         entry, data, records = stored
+        date_of = self._runner.indexes.date_of
         empty = None
         places = []
         for place, record in enumerate(records):
@@ -274,7 +279,7 @@ class Pass(Rewrite):
                 if empty is None:  # in Kafka only null is a tombstone
                     empty = kafka.empty_values(data) if kafka.is_kafka(data) else ()
                 if place not in empty:
-                    if offset < lost_before[0] and entry.timestamp_ms < lost_before[1]:
+                    if offset < lost_before[0] and date_of(self.partition.id, entry) < lost_before[1]:
                         continue
                     self.has_tombstones = True
             places.append(place)

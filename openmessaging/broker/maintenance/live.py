@@ -18,7 +18,6 @@ from openmessaging.broker.queue import TOPIC_RETENTION_MS, Partition, Queue
 from openmessaging.broker.state import State
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.storage.index import IndexEntry, PartitionIndexes
-from openmessaging.system import Clock
 
 SAMPLES = 64
 """Where live and settled messages mix, at most this many batches are looked at."""
@@ -92,13 +91,10 @@ class Needed:
 class LiveBytes:
     """Measures the live messages of a state. Thread-safe; `lock` guards the state."""
 
-    def __init__(
-        self, state: State, indexes: PartitionIndexes, lock: AbstractContextManager[object], clock: Clock
-    ) -> None:
+    def __init__(self, state: State, indexes: PartitionIndexes, lock: AbstractContextManager[object]) -> None:
         self._state = state
         self._indexes = indexes
         self._lock = lock
-        self._clock = clock
 
     def needed_locked(self, partition: Partition) -> Needed:
         """Find a partition's live offsets. Limits of age and size do not count: they move the partition's start."""
@@ -113,7 +109,7 @@ class LiveBytes:
         cursors = [group.cursors[partition.number] for group in queue.groups.values()]
         unread = min(partition.visible, *(cursor.next for cursor in cursors))
         if queue.topic is not None:
-            unread = min(unread, self.stored_before(partition, self._clock.now_ms() - TOPIC_RETENTION_MS))
+            unread = min(unread, self.older_than(partition, TOPIC_RETENTION_MS))
         return Needed(partition, unread, [cursor.pending for cursor in cursors])
 
     def needed(self, partition: Partition) -> Needed:
@@ -121,10 +117,10 @@ class LiveBytes:
         with self._lock:
             return self.needed_locked(partition)
 
-    def stored_before(self, partition: Partition, time_ms: int) -> int:
-        """The first offset stored at or after a time; the partition's visible end if there is none."""
+    def older_than(self, partition: Partition, age_ms: int) -> int:
+        """Return the offset below which all messages are older than an age. A jump of the clock ages none of them."""
         visible = partition.visible
-        entry = self._indexes.find_time(partition.id, time_ms)
+        entry = self._indexes.find_time(partition.id, self._indexes.clock_watch.ago(age_ms))
         return visible if entry is None else min(entry.base_offset, visible)
 
     def mixed_end(self, needed: Needed) -> int:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Literal
 
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from openmessaging.broker import full_disk, snapshot
 from openmessaging.broker.entry import Entry
+from openmessaging.broker.maintenance.clock_jumps import ClockJumps
 from openmessaging.broker.maintenance.compaction import Compactor
 from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.gil_yield import GilYield
@@ -93,6 +94,7 @@ class Maintenance:
         self.compactor = Compactor(runner, self._gil_yield)
         self._writeback = Writeback(runner)
         self._loss_log = LossLog(runner)
+        self._clock_jumps = ClockJumps(runner)
         self.router = Router(runner)
         self._wake = runner.maintenance_due
         self._stopping = False
@@ -261,7 +263,8 @@ class Maintenance:
         if self._runner.commit_at == _AT_ONCE:
             self._commit()
         runner.storage.prepare()
-        runner.indexes.drain()
+        if self._clock_jumps.check() and not runner.replicated:
+            self._save_after_jump()
         if self.signer is not None:
             if full_round:
                 with runner.lock:
@@ -273,6 +276,14 @@ class Maintenance:
                 self._do_periodic_work()
         finally:  # A snapshot may have failed for lack of the space that this frees.
             self._clean_and_index(full_round)
+
+    def _save_after_jump(self) -> None:
+        """Write a snapshot with the new time, since a single node's log does not say that its deadlines were moved."""
+        runner = self._runner
+        with suppress(OMSRuntimeException):  # On a full disk, the rest of the round may make room.
+            with runner.lock:
+                runner.stage_locked(Entry(runner.tick_locked()))
+            self.snapshot()
 
     def _do_periodic_work(self) -> None:
         runner = self._runner

@@ -23,6 +23,8 @@ class Retention:
         self._segment = -1
         self.outdated_nodes: Callable[[], Sequence[str]] = tuple
         """Names the nodes of a cluster that could not read a trim between holes."""
+        self.doubts_clock: Callable[[], bool] = bool
+        """Says whether the other nodes of a cluster contradict this one's clock. Then no message is too old."""
 
     def expire(self, segment: int) -> Steps[None]:
         """Trim the partitions if it is time, or the newest segment is another than before.
@@ -51,7 +53,7 @@ class Retention:
         """The offset below which messages are too old, or without which the partition still has its size."""
         runner = self._runner
         age_ms, size = partition.queue.retention()
-        by_age = 0 if age_ms is None else runner.live.stored_before(partition, runner.clock.now_ms() - age_ms)
+        by_age = 0 if age_ms is None or self.doubts_clock() else runner.live.older_than(partition, age_ms)
         if size is None:
             return by_age
         with runner.lock:  # or a purge between the two lookups would shift the bytes

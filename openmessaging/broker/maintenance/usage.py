@@ -52,7 +52,7 @@ def holders_in(directory: str, disk: Disk, clock: Clock) -> list[Holder]:
     release.
     """
     engine = replay_engine()
-    indexes, files = PartitionIndexes(None, os.path.join(directory, "index")), OpenFiles(disk)
+    indexes, files = PartitionIndexes(None, os.path.join(directory, "index"), clock), OpenFiles(disk)
     added: list[tuple[int, ...]] = []
     try:
         applied = _load_newest_snapshot(engine, directory, disk)
@@ -77,7 +77,7 @@ def holders_in(directory: str, disk: Disk, clock: Clock) -> list[Holder]:
         for number, base_offset, *rest in added:
             if number in ends and base_offset >= ends[number]:
                 indexes.add(number, base_offset, *rest)
-        return LiveBytes(engine, indexes, nullcontext(), clock).holders()
+        return LiveBytes(engine, indexes, nullcontext()).holders()
     except OSError as failure:
         raise failed(f"cannot read {failure.filename or directory}", failure) from failure
     finally:

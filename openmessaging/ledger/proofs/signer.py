@@ -17,6 +17,7 @@ from openmessaging.ledger.proofs.heads import HEAD_FILE, TREE_FILE, Head, QueueL
 from openmessaging.ledger.proofs.keys import Ed25519PrivateKey
 from openmessaging.ledger.proofs.tree import Tree, file_bytes
 from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.storage.clock_watch import JUMP_MS
 from openmessaging.storage.files import failed, read_record, write_record
 from openmessaging.storage.interface import Storage
 from openmessaging.system import Clock, Disk
@@ -154,7 +155,9 @@ class Signer:
 
     def _sign(self, file: File, tree: Tree, queues: list[QueueLeaf]) -> None:
         file.sync()
-        time_ms = max(self._clock.now_ms(), self.head.time_ms if self.head else 0)
+        time_ms = self._clock.now_ms()
+        if self.head is not None and self.head.time_ms - time_ms <= JUMP_MS:  # A wrong clock's time must not stay.
+            time_ms = max(time_ms, self.head.time_ms)
         queues_root = merkle.root([queue.hash() for queue in queues])
         head = Head(self._first, tree.size, time_ms, tree.root(), len(queues), queues_root, b"")
         head = replace(head, signature=self._key.sign(head.signed_bytes()))

@@ -73,6 +73,7 @@ class ClusterNode(Node):
         for peer in (self.config.cluster.listen, *(each.peer for each in self.file.nodes.values())):
             self.file.check_peer(peer, config)
         self.cluster = self
+        self._has_odd_clock = False
         self.change_timeout = max(5.0, 3 * self.file.election_timeout)
         """Seconds to wait for the outcome of a transfer or a removal."""
         self._tasks: list[asyncio.Task[None]] = []
@@ -178,6 +179,7 @@ class ClusterNode(Node):
         driver.nodes_without_limits = partial(self._nodes_before, _TASK_LIMITS_REVISION)
         driver.nodes_without_backlog_limits = partial(self._nodes_before, _BACKLOG_LIMITS_REVISION)
         store.maintenance.each_round.append(UpgradedFollowers(store.runner, driver.nodes_without_backlog_limits).check)
+        store.maintenance.reclaimer.retention.doubts_clock = lambda: self._has_odd_clock
         return EmbeddedDriver(driver)
 
     def outdated_nodes(self) -> list[str]:
@@ -227,7 +229,8 @@ class ClusterNode(Node):
             self.watch.links.update(self._peers())
             view = self._view()
             unfit = not _UNFIT_TO_LEAD.isdisjoint(self.disk_watch.found)
-            self.leadership.replica.core.reluctant = unfit or clock_is_odd(view)
+            self._has_odd_clock = clock_is_odd(view)
+            self.leadership.replica.core.reluctant = unfit or self._has_odd_clock
             found = findings(view, {}, self.now_ms() / 1000, self.timing.behind)
             found += self._restart.findings(self.config)
             if view.leader is None:
