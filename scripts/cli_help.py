@@ -18,7 +18,19 @@ PAGES = {
     "messages": ("send", "receive", "queue", "group", "dead-letter", "delayed"),
     "routes": ("route", "transaction", "request", "rpc"),
     "data": ("sql", "connect", "schema", "mirror", "diff"),
-    "server": ("serve", "status", "namespace", "user", "cluster", "backup", "restore", "store", "upgrade", "ledger"),
+    "server": (
+        "serve",
+        "status",
+        "connections",
+        "namespace",
+        "user",
+        "cluster",
+        "backup",
+        "restore",
+        "store",
+        "upgrade",
+        "ledger",
+    ),
     "tools": ("demo", "servers", "bench", "chaos", "conformance", "completion"),
 }
 """The commands on each page."""

@@ -155,6 +155,7 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("purge_queue", [ORDERS], 1),
     ("delete_group", [ORDERS, "kitchen"], None),
     ("delete_queue", [ORDERS], None),
+    ("connection_holders", [], [{"protocol": "native", "user": "web", "host": "::1", "client": "", "connections": 9}]),
     ("cluster_status", [], STATUS),
     ("cluster_add", ["d", "d.example:7669", "d.example:7667", ""], STATUS),
     ("cluster_remove", ["d"], STATUS),

@@ -49,6 +49,7 @@ _SECTIONS = {
     },
     "Servers and stores": {
         "status": "Show a server's message rates, lagging groups, connections and storage.",
+        "connections": "Show who holds a server's connections, also when it has no room for more.",
         "namespace": "Create, inspect, limit and delete namespaces.",
         "user": "Manage the users of a server, and their tokens, roles and permissions.",
         "cluster": "Show the nodes of a cluster, add and remove them, and move the leadership.",

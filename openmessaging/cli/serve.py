@@ -189,7 +189,7 @@ async def _serve(config: Config, as_json: bool) -> None:
     import signal
     import sys
 
-    from openmessaging.endpoint.process_limits import RESERVE, check_memory
+    from openmessaging.endpoint.process_limits import check_memory, files_needed
     from openmessaging.server.logs import configure
     from openmessaging.server.node import node_for
     from openmessaging.system import machine
@@ -197,7 +197,7 @@ async def _serve(config: Config, as_json: bool) -> None:
 
     configure(config.log)
     check_memory()
-    machine.allow_files(config.limits.max_connections + RESERVE)
+    machine.allow_files(files_needed(config.limits.max_connections, config.http.max_connections))
     sys.setswitchinterval(_SWITCH)
 
     def say(text: str) -> None:

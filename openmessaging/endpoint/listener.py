@@ -14,8 +14,8 @@ from openmessaging.endpoint.spi import Driver
 class Listener(Protocol):
     """The server side of one protocol. It is created in the event loop, once the node has a driver.
 
-    A listener takes a slot in the node's `SocketBudget` for each client socket, and charges what it delivers to the
-    node's `ReadThrottle`.
+    A listener takes a slot in the node's `SocketBudget` for each client socket, directly or through a `Seating`. It
+    charges what it delivers to the node's `ReadThrottle`.
     """
 
     protocol: str

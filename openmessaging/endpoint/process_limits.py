@@ -9,8 +9,9 @@ from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, err
 from openmessaging.system.machine import limit
 
 logger = logging.getLogger("openmessaging.server")
-RESERVE = 256
-"""File descriptors that clients cannot use."""
+RESERVE = 512
+"""File descriptors that regular clients cannot use: for the store, a cluster's peers, and probes and admins."""
+_SPARE = 32
 
 ADDRESS_SPACE_BYTES = 768 << 20
 """Bytes of address space that a server needs. Each thread reserves 8 MiB and uses little of it."""
@@ -29,14 +30,18 @@ class SocketBudget:
         """Maximum number of clients."""
         self.taken = 0
         """Current number of clients."""
+        self.spare = _SPARE if files is None else max(2, min(_SPARE, files // 32))
+        """How many sockets a listener may have beyond the limit, for probes and admins. See `admission.py`."""
         self._warned = False
 
-    def enter(self) -> bool:
+    def enter(self, *, may_be_spare: bool = False) -> bool:
         """Take a slot; return False if none is free."""
-        if self.taken >= self.limit:
+        if self.taken >= self.limit + (self.spare if may_be_spare else 0):
             if not self._warned:
                 self._warned = True
-                step = "Raise that limit: `ulimit -n`, or LimitNOFILE of systemd"
+                step = (
+                    "Raise that limit: `ulimit -n`, or LimitNOFILE of systemd. `oms connections` shows who holds them"
+                )
                 text = "no room for more than %s clients: this process may open %s files. %s"
                 logger.warning(text, f"{self.limit:,}", f"{self._files:,}", step)
             return False
@@ -49,6 +54,18 @@ class SocketBudget:
         if self.taken < self.limit // 2:
             self._warned = False
 
+    def refusal(self) -> OMSRuntimeException:
+        """Build the error for a client that has found no slot."""
+        return no_room(f"the server has {self.taken:,} connections, as many as its limit of open files allows")
+
+
+def files_needed(max_connections: int, max_http_connections: int) -> int:
+    """Return the limit of open files with which every listener can reach its own limit of connections.
+
+    The native protocol and Kafka's each have `max_connections`. A follower takes a second socket for an HTTP request.
+    """
+    return 2 * (max_connections + max_http_connections) + RESERVE
+
 
 def check_memory() -> None:
     """Log a warning if the address space limit is too low."""
@@ -59,8 +76,8 @@ def check_memory() -> None:
         logger.warning(text, soft >> 20, ADDRESS_SPACE_BYTES >> 20, step)
 
 
-def full(count: int) -> OMSRuntimeException:
-    """Build the error for a client over the connection limit."""
-    step = "Try again later, or another host; the server's log explains how to raise the limit"
-    reason = f"{count:,} clients are connected, and there is no room for more"
+def no_room(cause: str) -> OMSRuntimeException:
+    """Build the error for a client over a limit of connections."""
+    step = "Try again later, or another host. An admin can see who holds the connections with `oms connections`"
+    reason = f"{cause}, and there is no room for more"
     return error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step, kind=ErrorKind.LIMIT_REACHED)

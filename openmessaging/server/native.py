@@ -12,6 +12,7 @@ from openmessaging.endpoint.native.server import Server
 from openmessaging.endpoint.security import Security
 from openmessaging.model.errors import bad_argument
 from openmessaging.server.config import Config, listen_address
+from openmessaging.server.connections import holders
 from openmessaging.server.host import Host
 from openmessaging.wire.operations import JOB_OPERATIONS
 
@@ -36,6 +37,7 @@ class NativeListener(Server, Listener):
         self._unix, self._tcp, self._tls = node.config.listen.unix, tcp, tls
         self.port: int | None = None
         """The bound TCP port."""
+        self.state.list_holders = partial(holders, node)
         self.state.handlers |= {name: partial(_call_jobs, node, name) for name in JOB_OPERATIONS}
 
     async def start(self) -> None:

@@ -24,6 +24,7 @@ from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.jobs.keys import KeyedReads
 from openmessaging.model.jobs.operations import JobOperations
 from openmessaging.wire.cluster import ClusterStatus
+from openmessaging.wire.connections import ConnectionHolder
 from openmessaging.wire.frames import ProtocolError
 from openmessaging.wire.jobs import EnqueuedTask, JobStatus, NewTaskJob, TaskRoute
 
@@ -179,7 +180,10 @@ CONNECTION_OPERATIONS = {
 
 
 class ClusterCalls(Protocol):
-    """The operations of a connection for the administration of a cluster. Each returns the node's status."""
+    """The operations of a connection for administration. Those of a cluster return the node's status."""
+
+    def connection_holders(self) -> list[ConnectionHolder]:
+        """Count a server's connections by protocol, user, host and client. Return the 1,000 largest counts."""
 
     def cluster_status(self) -> ClusterStatus:
         """Return this node's view of its cluster."""
@@ -195,6 +199,7 @@ class ClusterCalls(Protocol):
 
 
 CLUSTER_OPERATIONS = {
+    "connection_holders": Operation(),
     "cluster_status": Operation(),
     "cluster_transfer": Operation(writes=True),
     "cluster_add": Operation(writes=True, idempotent=True),

@@ -10,8 +10,9 @@ from openmessaging.endpoint.process_limits import RESERVE, SocketBudget, check_m
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system import machine
 from openmessaging.wire import Refusal
+from tests.server.http.clients import CLIENT
 from tests.servers import memory, serving
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, until
 
 resource = pytest.importorskip("resource", reason="Windows has no such limits")
 
@@ -36,9 +37,8 @@ def test_idle_connections_are_refused_when_there_is_no_room(kind: str) -> None:
             access_point.resource_manager().create_queue("orders")
             port = server.port if kind == "oms" else server.node.http.port
             with socket.create_connection(("127.0.0.1", port), PATIENCE):
-                with socket.create_connection(("127.0.0.1", port), PATIENCE) as late:
-                    answer = late.makefile("rb").read()
-                assert b"there is no room for more" in answer
+                until(lambda: server.node.sockets.taken == 2)
+                assert "there is no room for more" in CLIENT.get(f"{server.http}/v1/queues").text
                 with pytest.raises(OMSRuntimeException, match="there is no room for more"):
                     blocking.connect(server.url).startup()
             access_point.resource_manager().create_queue("more")

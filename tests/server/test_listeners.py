@@ -99,9 +99,9 @@ def test_all_listeners_share_the_sockets():
         toy = running.node.listener("toy")
         with toy.connect() as client:
             assert asked(client)
-            for port in (running.port, running.node.http.port):
-                with socket.create_connection(("127.0.0.1", port), PATIENCE) as late, late.makefile("rb") as answer:
-                    assert b"there is no room for more" in answer.read()
+            assert "there is no room for more" in CLIENT.get(f"{running.http}/v1/queues").text
+            with pytest.raises(OMSRuntimeException, match="there is no room for more"):
+                oms.connect(running.url).startup()
         until(lambda: not toy.connections)
 
 

@@ -13,18 +13,21 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from time import monotonic
 
+import msgspec
+
+from openmessaging.endpoint.admission import Seat
 from openmessaging.endpoint.native.in_flight import holder_id
 from openmessaging.endpoint.native.read_gate import ReadGate
 from openmessaging.endpoint.native.requests import Requests
 from openmessaging.endpoint.native.state import ClientInfo, ConnectionState, as_address
-from openmessaging.endpoint.process_limits import full
-from openmessaging.endpoint.security import Credentials, Identity
+from openmessaging.endpoint.security import Action, Credentials, Identity
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.system.supervisor import detach, supervise
 from openmessaging.transport.connection import FramedConnection
-from openmessaging.wire import MAGIC, VERSION, Frame, Goaway, Hello, Kind, ProtocolError, Refusal, Welcome
+from openmessaging.wire import MAGIC, VERSION, Call, Frame, Goaway, Hello, Kind, ProtocolError, Refusal, Welcome
 from openmessaging.wire.bodies import LARGE_BYTES, decode_body
 from openmessaging.wire.frames import HEAD
+from openmessaging.wire.operations import operation
 
 logger = logging.getLogger("openmessaging.server")
 _GOAWAY_WAIT = 0.5
@@ -56,8 +59,8 @@ class Connection(FramedConnection):
         self._early: list[Frame] = []
         """Frames received while HELLO is being authenticated."""
 
-        self._has_slot = False
-        """Whether the connection counts against the socket budget."""
+        self._seat: Seat | None = None
+        self._admin_call: asyncio.Task[None] | None = None
         self._goaway_pending = False
         """Whether GOAWAY was sent and may not have arrived yet."""
 
@@ -85,7 +88,7 @@ class Connection(FramedConnection):
     # ---- transport callbacks -----------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Accept the client unless the server is full or stopping."""
+        """Accept the client unless the server is stopping. A full server refuses it once it has said who it is."""
         super().connection_made(transport)
         self._transport.set_write_buffer_limits(self._limits.unread_bytes)
         state = self._state
@@ -94,18 +97,14 @@ class Connection(FramedConnection):
             self._hang_up(error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Try again later, or another host"))
             return
 
-        if len(state.connections) >= self._limits.max_connections or not self._take_socket_slot():
-            self._hang_up(full(len(state.connections)))
-            return
-
+        self._seat = state.seating.enter(self._evict, has_socket=self.fileno() >= 0)
         self.since_ms = self._state.now_ms()
         self._state.connections.add(self)
         self._timer = self._loop.call_later(self._limits.handshake, self._handshake_timeout)
 
-    def _take_socket_slot(self) -> bool:
-        """Take a slot of the socket budget. Clients tunnelled through HTTP already have one."""
-        self._has_slot = self.fileno() >= 0 and self._state.sockets.enter()
-        return self._has_slot or self.fileno() < 0
+    def _evict(self, refusal: OMSRuntimeException) -> None:
+        self._hang_up(refusal)
+        self.abort()  # Closing TLS would wait for the client, and keep the socket.
 
     def pause_writing(self) -> None:
         """Apply backpressure: the client is not reading."""
@@ -128,9 +127,8 @@ class Connection(FramedConnection):
         self._backlog.clear()  # unconfirmed, so the client resends them
         self._goaway_pending = False
         self._state.connections.discard(self)
-        if self._has_slot:
-            self._has_slot = False
-            self._state.sockets.leave()
+        if self._seat is not None:
+            self._seat.leave()
 
         if self._authenticating is not None:
             self._authenticating.cancel()
@@ -179,8 +177,12 @@ class Connection(FramedConnection):
         if requests is None:
             if self._authenticating is not None:
                 self._early.append(frame)
-            elif not self._transport.is_closing():
+            elif self._transport.is_closing():
+                return
+            elif self.identity is None:
                 self._open(frame)
+            else:
+                self._take_admin_frame(self.identity, frame)
         elif kind == Kind.SEND:
             arrived = monotonic()
             if requests.send(frame.request, decode_body(kind, frame.body), len(frame.body), arrived):
@@ -226,14 +228,14 @@ class Connection(FramedConnection):
         try:
             identity = self._state.security.recognise(credentials)
             if identity is not None:
-                self._welcome(request, identity, hello.channel)
+                self._accept(request, identity, hello)
                 return
         except OMSRuntimeException as failure:
             self._hang_up(failure)
             return
 
         async def authenticate() -> None:
-            self._welcome(request, await self._state.security.authenticate(credentials), hello.channel)
+            self._accept(request, await self._state.security.authenticate(credentials), hello)
 
         self._admit_later(authenticate)
 
@@ -263,8 +265,20 @@ class Connection(FramedConnection):
         if self._reading and not self._backlog and not self._transport.is_closing():
             self._transport.resume_reading()
 
+    def _accept(self, request: int, identity: Identity, hello: Hello) -> None:
+        if hello.admin and self._state.list_holders is not None:
+            self._welcome_admin(request, identity)
+        else:
+            self._welcome(request, identity, hello.channel)
+
     def _welcome(self, request: int, identity: Identity, channel: str) -> None:
-        """Set up the request handlers for an authenticated client, and send WELCOME."""
+        """Set up the request handlers for an authenticated client, and send WELCOME. Raises if there is no room."""
+        seat = self._seat
+        assert seat is not None
+        has_room = seat.make_regular() or (identity.is_named_admin and seat.keep())
+        if not has_room:
+            raise seat.seating.refusal()
+
         security = self._state.security
         security.enter(identity, self._hang_up)
         self.identity = identity
@@ -298,7 +312,8 @@ class Connection(FramedConnection):
         )
 
         welcome = self._greeting()
-        welcome.pooling = identity.usage is None or identity.usage.quota.connections is None
+        has_quota = identity.usage is not None and identity.usage.quota.connections is not None
+        welcome.pooling = not has_quota and not seat.is_spare
         self.send_frame(Kind.WELCOME, request, welcome.encoded())
         self._beat_every(self._limits.heartbeat)
 
@@ -309,6 +324,47 @@ class Connection(FramedConnection):
     def _greeting(self) -> Welcome:
         """Build the body of the WELCOME frame."""
         return self._state.welcome()
+
+    # ---- administration ----------------------------------------------------------------------------------------------
+
+    def _welcome_admin(self, request: int, identity: Identity) -> None:
+        """Admit a connection that does not use the store. It needs no more than a spare seat."""
+        self._state.security.enter(identity, self._hang_up, administers=True)
+        self.identity = identity
+        if self._seat is not None and self._seat.is_spare and identity.mask("") & Action.ADMIN:
+            self._seat.keep()
+
+        self.send_frame(Kind.WELCOME, request, self._greeting().encoded())
+        self._beat_every(self._limits.heartbeat)
+
+    def _take_admin_frame(self, identity: Identity, frame: Frame) -> None:
+        if frame.kind == Kind.PING:
+            self.send_frame(Kind.PONG, frame.request)
+        elif frame.kind == Kind.PONG:
+            self._goaway_received()
+        elif frame.kind == Kind.CALL and self._admin_call is None:
+            call = decode_body(frame.kind, frame.body)
+            self._admin_call = detach("administration", self._answer_admin(frame.request, identity, call))
+        else:
+            raise ProtocolError("an admin connection takes one CALL at a time, and no other requests")
+
+    async def _answer_admin(self, request: int, identity: Identity, call: Call) -> None:
+        try:
+            self.send_frame(Kind.RESULT, request, msgspec.msgpack.encode([await self._administer(identity, call)]))
+        except Exception as failure:
+            if not isinstance(failure, OMSRuntimeException):
+                logger.exception("a request failed")
+            self.send_frame(Kind.ERROR, request, Refusal.of(failure).encoded())
+        finally:
+            self._admin_call = None
+
+    async def _administer(self, identity: Identity, call: Call) -> object:
+        """Run an operation of a connection for administration, and return its result."""
+        operation(call.operation, ("connection_holders",)).read_arguments(call.arguments)
+        self._state.security.require(identity, Action.ADMIN, operation="see connections")
+
+        assert self._state.list_holders is not None
+        return self._state.list_holders()
 
     # ---- flow control ------------------------------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from openmessaging.endpoint.admission import Seating
 from openmessaging.endpoint.metrics import Metrics
 from openmessaging.endpoint.native.acknowledgements import ReleasedLeases
 from openmessaging.endpoint.native.busy_poll import BusyPoll
@@ -97,7 +98,10 @@ class ConnectionState:
     def __post_init__(self) -> None:
         self.handlers: dict[str, Handler] = {}
         """Further operations, by name, which a higher layer implements. All must be repeatable."""
+        self.list_holders: Callable[[], object] | None = None
+        """Answers `connection_holders`. Without it, the server has no connections for administration."""
         self.connections: set[Connection] = set()
+        self.seating = Seating(self.sockets, self.limits.max_connections, "native", "limits.max_connections")
         self.draining = False
         self.busy_poll = BusyPoll(self.limits.busy_poll)
         self.changed = asyncio.Event()

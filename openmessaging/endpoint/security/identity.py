@@ -136,6 +136,11 @@ class Identity:
         found = allowed(self._grants, resource)
         return found if self._scope is None else found & allowed(self._scope, resource)
 
+    @property
+    def is_named_admin(self) -> bool:
+        """Whether it is a user with `admin *`. On a server without users, everybody may do everything, but none is."""
+        return not self.everything and self.ended is None and bool(self.mask("") & Action.ADMIN)
+
     def somewhere(self, action: int) -> bool:
         """Whether an action is allowed on at least one resource."""
         parts = (self._grants,) if self._scope is None else (self._grants, tuple(self._scope))

@@ -106,10 +106,10 @@ class Usage:
         self._bytes -= size_bytes
         self.stored += size_bytes
 
-    def enter(self) -> None:
+    def enter(self, *, may_exceed: bool = False) -> None:
         """Count a new connection. Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) at the limit."""
         most = self.quota.connections
-        if most is not None and self.connections >= most:
+        if most is not None and self.connections >= most and not may_exceed:
             self.refused += 1
             text = f"{self._name} has {self.connections} connections, its limit is {most}"
             raise error(

@@ -296,13 +296,15 @@ class Security:
             raise forbidden(identity, action, resource)
         self.audit.allowed(identity, operation, action, resource)
 
-    def enter(self, identity: Identity, disconnect: Disconnect) -> None:
+    def enter(self, identity: Identity, disconnect: Disconnect, *, administers: bool = False) -> None:
         """Register a connection; `disconnect` is called if the identity ends.
+
+        A connection that only `administers` may exceed the quota of an admin.
 
         Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) if the connection quota is reached.
         """
         if identity.usage is not None:
-            identity.usage.enter()
+            identity.usage.enter(may_exceed=administers and identity.is_named_admin)
         identity.open.add(disconnect)
         if self.active:
             self.audit.connected(identity)

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from functools import partial
 from typing import TYPE_CHECKING
-
-import msgspec
 
 from openmessaging.endpoint.native.connection import Connection
 from openmessaging.endpoint.native.state import ConnectionState
 from openmessaging.endpoint.security import Credentials, Identity
-from openmessaging.model.errors import ErrorKind, OMSRuntimeException
+from openmessaging.model.errors import ErrorKind
 from openmessaging.server.cluster.administration import execute
-from openmessaging.system.supervisor import detach
-from openmessaging.wire import Call, Frame, Hello, Kind, ProtocolError, Refusal, Welcome
+from openmessaging.wire import Call, Frame, Hello, Kind, Welcome
 from openmessaging.wire.bodies import decode_body
 
 if TYPE_CHECKING:
     from openmessaging.server.cluster.node import ClusterNode
 
-logger = logging.getLogger("openmessaging.server")
 _REFUSALS = (Kind.ERROR, Kind.SETTLED)
 
 
@@ -32,7 +26,6 @@ class ClusterConnection(Connection):
         super().__init__(state)
         self._node = node
         self._leadership = node.leadership
-        self._admin_call: asyncio.Task[None] | None = None
 
     def _admit(self, request: int, hello: Hello) -> None:
         self._admit_later(partial(self._admit_to_cluster, request, hello))
@@ -47,10 +40,7 @@ class ClusterConnection(Connection):
             return  # the client disconnects, or the handshake times out
         identity = await security.authenticate(Credentials.of(self._transport.get_extra_info, hello.account, hello.key))
         if hello.admin:
-            security.enter(identity, self._hang_up)
-            self.identity = identity
-            self.send_frame(Kind.WELCOME, request, self._greeting().encoded())
-            self._beat_every(self._limits.heartbeat)
+            self._welcome_admin(request, identity)
             return
         await leadership.elected()
         await security.measure_first(identity)  # it may have signed in before this node had a store
@@ -73,28 +63,18 @@ class ClusterConnection(Connection):
             super()._answer(kind, request, *pieces)
 
     def _open(self, frame: Frame) -> None:
-        """Handle a frame of a connection that does not use the store."""
+        """Handle a frame of a client that has not signed in, such as a probe."""
         if frame.kind == Kind.PING:
             self.send_frame(Kind.PONG, frame.request)
         elif frame.kind == Kind.PONG:
             self._goaway_received()
-        elif self.identity is None:
-            super()._open(frame)
-        elif frame.kind == Kind.CALL and self._admin_call is None:
-            call = decode_body(frame.kind, frame.body)
-            self._admin_call = detach("cluster-administration", self._administer(frame.request, self.identity, call))
         else:
-            raise ProtocolError("an admin connection takes one CALL at a time, and no other requests")
+            super()._open(frame)
 
-    async def _administer(self, request: int, identity: Identity, call: Call) -> None:
-        try:
-            self.send_frame(Kind.RESULT, request, msgspec.msgpack.encode([await execute(self._node, identity, call)]))
-        except Exception as failure:
-            if not isinstance(failure, OMSRuntimeException):
-                logger.exception("a request failed")
-            self.send_frame(Kind.ERROR, request, Refusal.of(failure).encoded())
-        finally:
-            self._admin_call = None
+    async def _administer(self, identity: Identity, call: Call) -> object:
+        if call.operation == "connection_holders":
+            return await super()._administer(identity, call)
+        return await execute(self._node, identity, call)
 
 
 def _blames_leadership(kind: int, body: bytes) -> bool:

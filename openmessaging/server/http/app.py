@@ -31,6 +31,7 @@ from openmessaging.server.http.settings import HttpLimits
 from openmessaging.server.rates import RateSampler
 
 if TYPE_CHECKING:
+    from openmessaging.endpoint.admission import Seat
     from openmessaging.server.http.callbacks.manager import Callbacks
     from openmessaging.server.http.listener import HttpListener
 
@@ -105,6 +106,8 @@ class Application:
             route = self.table.route(request)
             if isinstance(route, Response):
                 return route
+            if request.seat is not None and request.seat.is_spare:
+                await self._admit_beyond_limit(request.seat, request, route)
             cluster = self.node.cluster
             if cluster is not None and self.is_for_leader(request, route):
                 elsewhere = await self._from_leader(cluster, request, route)
@@ -131,6 +134,25 @@ class Application:
                 response = for_confluent(request.path, failure, response)
         return await self._compressed(request, response)
 
+    async def _admit_beyond_limit(self, seat: Seat, request: Request, route: Route) -> None:
+        """Let a request on a spare seat pass if it is an operator's. Raises `Code.SERVICE_NOT_AVAILABLE` otherwise."""
+        if seat.make_regular():
+            return
+        if not await self._is_of_operator(request, route):
+            raise seat.seating.refusal()
+        if request.identity is not None and request.identity.is_named_admin:
+            seat.keep()
+
+    async def _is_of_operator(self, request: Request, route: Route) -> bool:
+        """Return whether a request asks about the node itself, as probes and scrapes do, or comes from an admin."""
+        is_about_node = route.any_node and not route.path.startswith("/v1/native")
+        if is_about_node or route.path == "/v1/connections":
+            return True
+
+        with contextlib.suppress(OMSRuntimeException):
+            await self.authenticate(request, public=False)
+        return request.identity is not None and request.identity.is_named_admin
+
     @property
     def listener(self) -> HttpListener:
         """The node's HTTP listener, which outlives the application of a term."""
@@ -153,7 +175,9 @@ class Application:
         await self.authenticate(request, public=True)
         listener, leadership = self.listener, cluster.leadership
         if listener.forwarder is not None and not request.forwarded:
-            response = await listener.forwarder.respond(request, any_node=route.any_node)
+            sockets = self.node.sockets
+            may_be_spare = sockets.taken >= sockets.limit and await self._is_of_operator(request, route)
+            response = await listener.forwarder.respond(request, any_node=route.any_node, may_be_spare=may_be_spare)
             if response is not None:
                 return response
         elif not route.any_node:
@@ -181,6 +205,8 @@ class Application:
         credentials = credentials_of(request)
         identity = security.recognise(credentials) or await security.authenticate(credentials)
         request.identity, request.driver = identity, security.guard(driver, identity)
+        if request.seat is not None:
+            request.seat.user = identity.name
         if not security.active and len(self._local) < _LOCAL:
             self._local[request.client] = identity
 

@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
+from openmessaging.endpoint.admission import Evict, Seat, Seating
 from openmessaging.endpoint.listener import Listener
 from openmessaging.endpoint.security.identity import peer_of
 from openmessaging.endpoint.spi import Driver
@@ -33,6 +34,7 @@ _DISMISS_POLL = 0.005
 class Client(Protocol):
     """A connection of any of these protocols."""
 
+    seat: Seat
     deadline: float
 
     def overdue(self) -> None:
@@ -59,7 +61,7 @@ class HttpListener(Listener):
         self.app = app
         self.timing = app.node.timing
         self._host, self._tls = host, tls
-        self._sockets = app.node.sockets
+        self._seating = Seating(app.node.sockets, app.limits.max_connections, "HTTP", "http.max_connections")
         self._drained = False
         self._past: set[asyncio.Task[None]] = set()
         """The applications of past terms that are being closed."""
@@ -68,7 +70,8 @@ class HttpListener(Listener):
         self.closing = False
         self.port = port
         """The TCP port; once it listens, the bound one."""
-        self._clients: set[Client] = set()
+        self._clients: dict[Client, str] = {}
+        """The connections, each with its client's address."""
         self._servers: list[asyncio.Server] = []
         self._loop = asyncio.get_running_loop()
         self._gone = asyncio.Event()
@@ -98,6 +101,10 @@ class HttpListener(Listener):
         """The base URL, without a trailing slash."""
         return f"{'https' if self._tls else 'http'}://{join_address((self._host, self.port))}"
 
+    def users_and_hosts(self) -> list[tuple[str, str]]:
+        """Return for each connection the user of its last request, and its client's address."""
+        return [(client.seat.user, address) for client, address in self._clients.items()]
+
     async def start(self) -> None:
         """Resume the callbacks and listen. Raises OSError."""
         node = self.app.node
@@ -111,7 +118,10 @@ class HttpListener(Listener):
     async def listen(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Listen on TCP; returns the port. Raises OSError."""
         keep_accepting()
-        server = await self._loop.create_server(lambda: Http1(self), host, port, ssl=tls, backlog=1024)
+        handshake = None if tls is None else self.app.limits.head  # Until then, no limit counts the socket.
+        server = await self._loop.create_server(
+            lambda: Http1(self), host, port, ssl=tls, backlog=1024, ssl_handshake_timeout=handshake
+        )
         self._servers.append(server)
         port = self.port = int(server.sockets[0].getsockname()[1])
         return port
@@ -158,18 +168,16 @@ class HttpListener(Listener):
         """Whether a task is in a long poll, or waits for the leader, where it may be in one."""
         return self.app.is_waiting(task) or (self.forwarder is not None and task in self.forwarder.waiting)
 
-    def admit(self, client: Client) -> bool:
-        """Register a connection; return False if the server is full or stopping."""
-        if self.closing or len(self._clients) >= self.app.limits.max_connections or not self._sockets.enter():
-            return False
-        self._clients.add(client)
-        return True
+    def admit(self, client: Client, address: str, evict: Evict) -> None:
+        """Register a connection, and give it a seat."""
+        client.seat = self._seating.enter(evict)
+        self._clients[client] = address
 
     def discard(self, client: Client) -> None:
         """Unregister a connection."""
         if client in self._clients:
-            self._clients.discard(client)
-            self._sockets.leave()
+            del self._clients[client]
+            client.seat.leave()
         if not self._clients:
             self._gone.set()
 
@@ -210,8 +218,8 @@ class HttpListener(Listener):
         upgraded.open(rest)
 
     def _replace(self, client: Client, upgraded: Client) -> None:
-        self._clients.discard(client)
-        self._clients.add(upgraded)
+        upgraded.seat = client.seat
+        self._clients[upgraded] = self._clients.pop(client, "")
 
     async def _keep_sweeping(self) -> None:
         while True:

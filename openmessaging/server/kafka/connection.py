@@ -68,8 +68,8 @@ class Connection(asyncio.Protocol):
         self.client = Client(listener, self._endpoint, Credentials.of(transport.get_extra_info), self._transport)
         if listener.draining:
             self._transport.abort()
-        elif len(listener.open) >= self._limits.max_connections or not self._node.sockets.enter():
-            self.client.warn("there is no room for another connection. Raise limits.max_connections")
+        elif not listener.seating.take():  # Probes and admins have their room in the other listeners.
+            self.client.warn(listener.seating.refusal().reason)
             self._transport.abort()
         else:
             listener.open.add(self)
@@ -132,7 +132,7 @@ class Connection(asyncio.Protocol):
 
     def _closed(self, _: object) -> None:
         self._listener.open.discard(self)
-        self._node.sockets.leave()
+        self._listener.seating.free()
         self.client.sign_out()
         self.client.fetch_session.clear()
         if self.client.uses_store:

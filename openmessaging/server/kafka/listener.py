@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Iterable
 from functools import partial
 
+from openmessaging.endpoint.admission import Seating
 from openmessaging.endpoint.exposition import Family, single
 from openmessaging.endpoint.listener import Listener
 from openmessaging.endpoint.spi import Driver
@@ -51,6 +52,7 @@ class KafkaListener(Listener):
         self.fetch_room = Room()
         self.advertised, self.topic_defaults = advertised, topic_defaults
         self.open: set[Connection] = set()
+        self.seating = Seating(node.sockets, node.config.limits.max_connections, "Kafka", "limits.max_connections")
         self.draining = False
         self._addresses, self._tls = list(addresses), tls
         self._servers: list[asyncio.Server] = []

@@ -249,6 +249,7 @@ def test_connections_are_limited(tmp_path) -> None:
         first = Raw(server.port)
         first.hello()
         second = Raw(server.port)
+        second.send_frame(Kind.HELLO, 1, Hello("OMS", [1], "test", "by hand"))
         assert second.refused().code == 1503
         assert second.next() is None
 

@@ -61,6 +61,7 @@ def test_so_many_and_no_more() -> None:
         first.sendall(b"GET /v1/namespaces HTTP/1.1\r\nhost: localhost\r\n\r\n")
         assert first.recv(100).startswith(b"HTTP/1.1 200 ")
         with connect(node) as second:
+            second.sendall(b"GET /v1/namespaces HTTP/1.1\r\nhost: localhost\r\n\r\n")
             assert until_closed(second).startswith(b"HTTP/1.1 503 ")
 
 

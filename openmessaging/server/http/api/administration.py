@@ -8,9 +8,11 @@ import msgspec
 
 from openmessaging.endpoint.native.state import ClientInfo
 from openmessaging.endpoint.security import Action
+from openmessaging.server.connections import holders
 from openmessaging.server.http.auth import require
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.server.http.protocol.router import Route, tagged
+from openmessaging.wire.connections import ConnectionHolder
 
 
 class ConnectionList(msgspec.Struct):
@@ -20,6 +22,8 @@ class ConnectionList(msgspec.Struct):
     """Number of HTTP connections."""
     connections: list[ClientInfo]
     """Connections of the native protocol and of Kafka's, oldest first."""
+    holders: list[ConnectionHolder]
+    """The connections of all protocols, counted by user, host and client. These are the 1,000 largest counts."""
 
 
 class TokenView(msgspec.Struct, rename="camel"):
@@ -66,7 +70,8 @@ class UserList(msgspec.Struct):
 async def connections(request: Request) -> ConnectionList:
     """GET /v1/connections"""
     require(request, Action.ADMIN, "see connections")
-    return ConnectionList(request.app.listener.connections, request.app.node.clients())
+    node = request.app.node
+    return ConnectionList(request.app.listener.connections, node.clients(), holders(node))
 
 
 async def users(request: Request) -> UserList:

@@ -11,7 +11,6 @@ from typing import Any
 
 import aiohttp
 
-from openmessaging.endpoint.process_limits import full
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.server.host import ClusterHost
 from openmessaging.server.http.api.cluster import to_leader
@@ -62,11 +61,11 @@ class Forwarder:
         self.waiting: set[asyncio.Task[Any] | None] = set()
         """The tasks that wait for the leader's response."""
 
-    async def respond(self, request: Request, *, any_node: bool) -> Response | None:
+    async def respond(self, request: Request, *, any_node: bool, may_be_spare: bool) -> Response | None:
         """Return the leader's response; None if this node is to answer. Raises as `reach` and `Upstream.exchange`."""
         sockets, task = self._node.sockets, asyncio.current_task()
-        if not sockets.enter():
-            raise full(sockets.taken)
+        if not sockets.enter(may_be_spare=may_be_spare):
+            raise sockets.refusal()
         self.waiting.add(task)
         response = None
         try:

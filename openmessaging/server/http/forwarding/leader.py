@@ -23,6 +23,7 @@ def unwrapped(outer: Request) -> Request:
     origin = found if secret or not node.security.active else outer
     request = Request(found.method, found.target, found.headers, outer.body, origin.client, origin.scheme, origin.peer)
     request.forwarded = True
+    request.seat = outer.seat
     return request
 
 

@@ -8,7 +8,6 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING
 
-from openmessaging.endpoint.process_limits import full
 from openmessaging.server.http.forwarding.follower import Forwarder
 from openmessaging.server.http.forwarding.upstream import Streams, Upstream
 from openmessaging.server.http.protocol.flow_control import FlowControl
@@ -82,7 +81,7 @@ class Relay(FlowControl):
             try:
                 await app.authenticate(request, public=True)
                 if not sockets.enter():
-                    raise full(sockets.taken)
+                    raise sockets.refusal()
                 stack.callback(sockets.leave)
                 opened = await self._forwarder.reach(request, self._upgrade, any_node=self._any_node)
             except Exception as failure:

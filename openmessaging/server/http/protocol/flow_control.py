@@ -7,6 +7,7 @@ from abc import abstractmethod
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from openmessaging.endpoint.admission import Seat
     from openmessaging.server.http.listener import HttpListener
     from openmessaging.server.http.settings import HttpLimits
 
@@ -17,6 +18,8 @@ class FlowControl(asyncio.Protocol):
     _transport: asyncio.Transport
     _writable: asyncio.Future[None] | None = None
     """Set while the client does not read."""
+    seat: Seat
+    """Given by the listener."""
     deadline = 0.0
     """Loop time after which `overdue` is called."""
 

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import httptools
 
-from openmessaging.endpoint.process_limits import full
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.server.http.problem import HttpError, problem
 from openmessaging.server.http.protocol.flow_control import FlowControl
@@ -79,13 +78,22 @@ class Http1(FlowControl):
     # ---- transport callbacks -----------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Accept the client unless the server is full."""
+        """Accept the client. A full server refuses it once it has sent a request that is not an operator's."""
         self._transport = cast(asyncio.Transport, transport)
         self._client, self._scheme, self._peer = self._listener.about(self._transport)
         self.deadline = self._loop.time() + self._limits.head
-        if not self._listener.admit(self):
-            self._transport.write(closing_problem(full(self._listener.connections)))
-            self._transport.close()  # lingering would hold a descriptor
+        if self._listener.closing:
+            stopping = error(Code.SERVICE_NOT_AVAILABLE, "the server is stopping", next_step="Try another host")
+            self._transport.write(closing_problem(stopping))
+            self._transport.close()
+        else:
+            self._listener.admit(self, self._client, self._evict)
+
+    def _evict(self, refusal: OMSRuntimeException) -> None:
+        is_between_responses = self._task is None and self._transport.get_protocol() is self
+        if is_between_responses and not self._transport.is_closing():
+            self._transport.write(closing_problem(refusal))
+        self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
         """Parse incoming bytes."""
@@ -223,6 +231,7 @@ class Http1(FlowControl):
             target = self._absolute(target)
         body = Body(self._limits.max_body_bytes, self._request_body)
         request = Request(method, target, headers, body, self._client, self._scheme, self._peer)
+        request.seat = self.seat
         if headers.get("content-length", "0").isdigit() and int(headers.get("content-length", 0)) > body.limit:
             reason = f"the body has more than {body.limit:,} bytes"
             body.fail(error(Code.MESSAGE_BODY_TOO_LARGE, reason, next_step="Send less at once"))
@@ -284,6 +293,7 @@ class Http1(FlowControl):
                         response.undelivered()
                     return
                 last = not keep_alive or not request.body.complete or self._listener.closing
+                last = last or (self.seat.is_spare and not self.seat.is_kept)
                 if http10:
                     last = last or not isinstance(response.body, bytes)
                     if not last:
@@ -368,6 +378,9 @@ class Http1(FlowControl):
         self._upgrade = None
         if self._task is not None:
             self._refuse(error(Code.BAD_REQUEST, "cannot upgrade to WebSocket while earlier requests are pending"))
+            return
+        if not self.seat.make_regular():
+            self._refuse(self.seat.seating.refusal())
             return
         self._listener.upgrade_to_websocket(self, self._transport, request, rest)
 

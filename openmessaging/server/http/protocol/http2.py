@@ -153,6 +153,7 @@ class Http2(FlowControl):
             self._reset(number, h2.errors.ErrorCodes.PROTOCOL_ERROR)
             return
         request = Request(method, target or "/", headers, body, self._client, self._scheme, self._peer)
+        request.seat = self.seat
         stream = self._streams[number] = _Stream(request)
         stream.task = self._loop.create_task(self._work(number, stream))
 

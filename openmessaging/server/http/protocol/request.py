@@ -14,6 +14,7 @@ from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, 
 from openmessaging.server.http.protocol.compression import decoded
 
 if TYPE_CHECKING:
+    from openmessaging.endpoint.admission import Seat
     from openmessaging.endpoint.spi import Driver
     from openmessaging.server.http.app import Application
 
@@ -156,6 +157,7 @@ class Request:
         "query",
         "query_string",
         "scheme",
+        "seat",
     )
 
     def __init__(
@@ -184,6 +186,8 @@ class Request:
         """The client's certificate, as the ssl module gives it."""
         self.forwarded = False
         """Whether a follower has passed it on. It is not passed on again."""
+        self.seat: Seat | None = None
+        """The place of its connection in the listener; None in a mounted dashboard."""
         self.params: dict[str, str] = {}
         """Decoded path parameters."""
         self.query: Any = None
