@@ -19,6 +19,7 @@ from openmessaging.endpoint.security.grants import GRANTABLE, Action
 from openmessaging.endpoint.security.identity import Identity
 from openmessaging.endpoint.security.jobs import GuardedJobs
 from openmessaging.endpoint.security.operations import ANYWHERE, TABLE, Rule, needs_of
+from openmessaging.endpoint.security.quotas import REFUSED_AFTER, admit_next_steps
 from openmessaging.endpoint.spi import Driver
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.replay import Delivery, Refused
@@ -45,8 +46,6 @@ _VIEWS = 10_000
 """Maximum number of table views tracked. A view lives for a minute."""
 _STORING = frozenset({"advance_copy", "begin_copy", "create_schedule", "create_route"})
 """Operations that store more data than they receive. Refused while a rate or storage quota is exhausted."""
-REFUSED_AFTER = 0.1
-"""Seconds by which a quota error is delayed. Immediate retries would take server capacity from other users."""
 _SEND, _RECEIVE = int(Action.SEND), int(Action.RECEIVE)
 
 
@@ -181,7 +180,7 @@ class Guard(DriverDefaults):
                 self.need(operation, _SEND, batch.destination)
         usage = self._usage
         if usage is not None and usage.counts:
-            usage.check()
+            usage.check(batch.destination for batch in batches)
             for batch in batches:
                 usage.take(batch.batch.count, len(batch.batch.payload))
 
@@ -255,7 +254,10 @@ class Guard(DriverDefaults):
 
     async def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
         """Commit batches and acknowledgements. The latter were authorized with their subscriptions."""
-        self._admit("commit", batches)
+        if settlements:
+            await admit_next_steps(self, "commit", batches)
+        else:
+            self._admit("commit", batches)
         inner = [
             msgspec.structs.replace(each, subscription=each.subscription.inner)
             if isinstance(each.subscription, GuardedSubscription)

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from openmessaging.broker.jobs.queues import DEFAULT_GROUP, REDRIVE_GROUP
 from openmessaging.endpoint.security.operations import BROWSE, RECEIVE, SEND
+from openmessaging.endpoint.security.quotas import admit_next_steps
 from openmessaging.model import dead_letter
 from openmessaging.model.jobs.keys import KeyedReads, KeyPage
 from openmessaging.model.jobs.operations import (
@@ -89,8 +90,8 @@ class GuardedJobs:
     async def finish_jobs(self, queue: str, group: str, finished: list[FinishedJob]) -> list[ClaimStatus]:
         """Needs a worker's rights, and `send` for the batches.
 
-        A quota counts everything, but refuses only what goes to other queues than the group's own three, or settles no
-        message. Otherwise a backlog that has used it up could not be worked off.
+        A quota counts everything. Only a rate refuses, and only what goes to other queues than the group's own three,
+        or settles no message.
         """
         self._need_to_work("finish_jobs", queue, group, [each.claim for each in finished])
         batches = [batch for each in finished for batch in each.batches]
@@ -100,7 +101,7 @@ class GuardedJobs:
         usage = self._usage
         if usage is not None and usage.counts:
             if _sends_on(queue, group, batches) or not all(each.claim.lease_id for each in finished):
-                await self._guard.admit("finish_jobs", ())
+                await admit_next_steps(self._guard, "finish_jobs", ())
 
             for batch in batches:
                 usage.take(batch.batch.count, len(batch.batch.payload))
@@ -177,7 +178,7 @@ class GuardedJobs:
         usage = self._usage
         if usage is not None and usage.counts:
             if _sends_on(queue, group, batches):
-                await self._guard.admit("withdraw_jobs", ())
+                await admit_next_steps(self._guard, "withdraw_jobs", ())
             for batch in batches:
                 usage.take(batch.batch.count, len(batch.batch.payload))
         return await self._inner.withdraw_jobs(queue, group, jobs)

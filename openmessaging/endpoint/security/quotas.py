@@ -2,15 +2,52 @@
 
 Rates are token buckets with one second of capacity. A batch of any size is admitted while tokens remain. The bucket may
 go negative, so a large batch passes and later ones wait longer.
+
+The quota of stored bytes limits the work that waits, so that doing that work always lets senders in again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from enum import StrEnum
+from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
-from openmessaging.model.errors import Code, ErrorKind, error
+from openmessaging.endpoint.security.grants import Action
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
+from openmessaging.model.jobs.keys import SUFFIX
+from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
+from openmessaging.model.spi import OutgoingBatch
+
+if TYPE_CHECKING:
+    from openmessaging.endpoint.security.guard import Guard
+
+REFUSED_AFTER = 0.1
+"""Seconds by which a quota error is delayed. Immediate retries would take server capacity from other users."""
+_UNCOMPACTED_BYTES = 64 << 20
+"""What the notes may take beyond a quota. Deleted ones count until they are compacted, which no consumer can hasten."""
+
+type QuotaName = Literal["rate", "stored_bytes", "connections"]
+
+
+class Content(StrEnum):
+    """What a queue holds. Only work leaves it by being consumed."""
+
+    WORK = "work"
+    OUTCOMES = "job records and dead letters"
+    NOTES = "job notes"
+
+
+def content_of(queue: str) -> Content:
+    """Tell from a queue's name what it holds."""
+    name = queue.removesuffix(SUFFIX)
+    if name.endswith((STATES, ".dead-letter")):
+        return Content.OUTCOMES
+    if name.endswith((NOTES, CANCELLATIONS)):
+        return Content.NOTES
+    return Content.WORK
 
 
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -22,8 +59,8 @@ class Quota(msgspec.Struct, frozen=True, omit_defaults=True):
     connections: int | None = None
     """Connections of the native protocol and of Kafka's, and streams over HTTP."""
     stored_bytes: int | None = None
-    """Bytes of encoded batches, including delayed ones, in all queues that the user may send to. At the limit, sends
-    are refused until messages are consumed."""
+    """Bytes of encoded batches, including delayed ones, in all queues that the user may send to, except for dead
+    letters and the records of jobs. At the limit, new work is refused until messages are consumed."""
 
 
 class Usage:
@@ -41,11 +78,13 @@ class Usage:
         self._at = clock()
         self.connections = 0
         self.stored = 0
-        """Bytes in the queues the user may send to: measured once a second, plus the bytes sent since."""
+        """Bytes of work in the queues the user may send to: measured once a second, plus the bytes sent since."""
+        self.records: dict[Content, int] = {}
+        """Bytes in its other queues. They limit only direct sends to those, and only if the user is no worker."""
         self.measured = False
         """Whether `stored` has been measured in the store that is served now."""
-        self.refused = 0
-        """Sends and connections that were refused."""
+        self.refused: dict[QuotaName, int] = {"rate": 0, "stored_bytes": 0, "connections": 0}
+        """The sends and connections that each quota has refused since the server started."""
         self.quota = quota
         self._messages = quota.messages_per_s or 0.0
         self._bytes = quota.bytes_per_s or 0.0
@@ -60,25 +99,50 @@ class Usage:
             self.counts = _counts(quota)
             self._messages, self._bytes = quota.messages_per_s or 0.0, quota.bytes_per_s or 0.0
 
-    def check(self) -> None:
-        """Raises OMSRuntimeException (`Code.STORAGE_SERVICE_BUSY`) while a rate or the space is used up: the same send
-        may succeed later."""
+    def check(self, queues: Iterable[str] = ()) -> None:
+        """Check that a send to some queues is allowed now. Without any, it counts as one of new work.
+
+        Raises OMSRuntimeException (`Code.STORAGE_SERVICE_BUSY`) while a rate or the space is used up. The same send may
+        succeed later.
+        """
+        self.check_space(queues)
+        self.check_rate()
+
+    def check_space(self, queues: Iterable[str]) -> None:
+        """Do the part of `check` that concerns the stored bytes."""
         most = self.quota.stored_bytes
-        if self.is_full():
-            self.refused += 1
-            text = f"the queues that {self._name} sends to hold {self.stored:,} bytes, the limit is {most:,}"
-            raise error(
-                Code.STORAGE_SERVICE_BUSY,
-                text,
-                next_step="Consume or purge messages, or ask for a higher quota",
-                kind=ErrorKind.QUOTA_EXCEEDED,
+        if most is None:
+            return
+
+        contents = set(map(content_of, queues)) or {Content.WORK}
+        if Content.WORK in contents and self.stored >= most:
+            reason = f"the queues that {self._name} sends to hold {self.stored:,} bytes, the limit is {most:,}"
+            step = (
+                "Consume the waiting messages, or ask for a higher quota. "
+                "A queue that keeps consumed messages needs a purge or a shorter retention"
             )
+            raise self._refusal("stored_bytes", reason, step)
+
+        for content in contents:
+            size = self.records.get(content, 0)
+            if size >= most + (_UNCOMPACTED_BYTES if content is Content.NOTES else 0):
+                reason = (
+                    f"the queues of {content} that {self._name} sends to hold {size:,} bytes, the limit is {most:,}"
+                )
+                step = "Only workers need to write these queues. Send to another queue, or ask for a higher quota"
+                raise self._refusal("stored_bytes", reason, step)
+
+    def check_rate(self) -> None:
+        """Do the part of `check` that concerns the rates."""
         if wait := self.wait():
-            self.refused += 1
             rate = f"{self.quota.messages_per_s or '∞'} messages/s, {self.quota.bytes_per_s or '∞'} bytes/s"
             step = f"Send again in {wait:.3f} s, or ask for a higher quota"
-            reason = f"{self._name} has used up its rate ({rate})"
-            raise error(Code.STORAGE_SERVICE_BUSY, reason, next_step=step, kind=ErrorKind.QUOTA_EXCEEDED)
+            raise self._refusal("rate", f"{self._name} has used up its rate ({rate})", step)
+
+    def _refusal(self, quota: QuotaName, reason: str, step: str) -> OMSRuntimeException:
+        self.refused[quota] += 1
+        code = Code.SERVICE_NOT_AVAILABLE if quota == "connections" else Code.STORAGE_SERVICE_BUSY
+        return error(code, reason, next_step=step, kind=ErrorKind.QUOTA_EXCEEDED)
 
     def is_full(self) -> bool:
         """Whether the space is used up. Unlike a rate, it does not come back by waiting."""
@@ -110,19 +174,35 @@ class Usage:
         """Count a new connection. Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) at the limit."""
         most = self.quota.connections
         if most is not None and self.connections >= most and not may_exceed:
-            self.refused += 1
-            text = f"{self._name} has {self.connections} connections, its limit is {most}"
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE,
-                text,
-                next_step="Close one, or share one between producers and consumers",
-                kind=ErrorKind.QUOTA_EXCEEDED,
-            )
+            reason = f"{self._name} has {self.connections} connections, its limit is {most}"
+            raise self._refusal("connections", reason, "Close one, or share one between producers and consumers")
         self.connections += 1
 
     def leave(self) -> None:
         """Count a closed connection."""
         self.connections -= 1
+
+
+async def admit_next_steps(guard: Guard, operation: str, batches: Sequence[OutgoingBatch]) -> None:
+    """Do as `Guard.admit` for what is sent together with a settlement. Only a rate can refuse that.
+
+    The quota of stored bytes would otherwise keep a worker from working off the backlog that has used it up.
+    """
+    for batch in batches:
+        guard.need(operation, Action.SEND, batch.destination)
+
+    usage = guard.identity.usage
+    if usage is None or not usage.counts:
+        return
+
+    try:
+        usage.check_rate()
+    except OMSRuntimeException:
+        await asyncio.sleep(REFUSED_AFTER)
+        raise
+
+    for batch in batches:
+        usage.take(batch.batch.count, len(batch.batch.payload))
 
 
 def _counts(quota: Quota) -> bool:

@@ -14,7 +14,7 @@ import os
 import secrets
 import ssl
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 from weakref import WeakSet
@@ -26,7 +26,7 @@ from openmessaging.endpoint.security.guard import Guard, OpenResources, forbidde
 from openmessaging.endpoint.security.identity import Credentials, Disconnect, Identity
 from openmessaging.endpoint.security.issuer import LEEWAY, Issuer
 from openmessaging.endpoint.security.passwords import SignInThrottle, matches, token_id
-from openmessaging.endpoint.security.quotas import Usage
+from openmessaging.endpoint.security.quotas import Content, Usage, content_of
 from openmessaging.endpoint.security.tls import Authorities, Tls, expiries
 from openmessaging.endpoint.security.users import User, Users, read_users
 from openmessaging.model.access_point import is_loopback
@@ -93,6 +93,11 @@ class Security:
     def users(self) -> Users:
         """The current users and roles. Do not modify them."""
         return self._users or Users()
+
+    @property
+    def usages(self) -> Mapping[str, Usage]:
+        """The quotas, their use and their refusals, for each user who has signed in since the server started."""
+        return self._usages
 
     def check_listen(self, host: str, tls: TlsConfig | None = None) -> None:
         """Check that the server may listen on `host`. A non-loopback address requires users and TLS.
@@ -427,14 +432,25 @@ class Security:
 
     async def _measure(self, name: str, usage: Usage) -> None:
         user, stored_bytes = self.users.users.get(name), self.stored_bytes
-        if user is not None and user.quota.stored_bytes is not None and stored_bytes is not None:
-            usage.stored = await asyncio.to_thread(stored_bytes, partial(_may_send, self.users.grants_of(user)))
-            usage.measured = stored_bytes is self.stored_bytes
+        if user is None or user.quota.stored_bytes is None or stored_bytes is None:
+            return
+
+        grants = self.users.grants_of(user)
+        is_worker = any(grant.actions & Action.RECEIVE for grant in grants)
+        contents = [Content.WORK] if is_worker else list(Content)
+
+        def measure() -> dict[Content, int]:
+            return {content: stored_bytes(partial(_counts_as, content, grants)) for content in contents}
+
+        sizes = await asyncio.to_thread(measure)
+        usage.stored = sizes.pop(Content.WORK)
+        usage.records = sizes
+        usage.measured = stored_bytes is self.stored_bytes
 
     def close(self) -> None:
         """Close the audit log."""
         self.audit.close()
 
 
-def _may_send(grants: Sequence[Grant], queue: str) -> bool:
-    return bool(allowed(grants, queue) & Action.SEND)
+def _counts_as(content: Content, grants: Sequence[Grant], queue: str) -> bool:
+    return content_of(queue) is content and bool(allowed(grants, queue) & Action.SEND)

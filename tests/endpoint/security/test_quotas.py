@@ -14,7 +14,7 @@ def test_bytes_refill_with_time_and_large_batches_are_owed() -> None:
     with pytest.raises(OMSRuntimeException, match=r"1502.*again in 4\.000 s") as caught:
         usage.check()
     assert caught.value.retryable
-    assert usage.refused == 1
+    assert usage.refused == {"rate": 1, "stored_bytes": 0, "connections": 0}
     now[0] += 4.1
     usage.check()
 

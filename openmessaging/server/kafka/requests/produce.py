@@ -13,6 +13,7 @@ from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry
 from openmessaging.broker.kafka import decisions
 from openmessaging.endpoint.security.grants import Action
+from openmessaging.endpoint.security.quotas import Content, content_of
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.batch import CheckedBatch, check, records, with_append_time
 from openmessaging.model.kafka.errors import Error, KafkaError
@@ -81,6 +82,8 @@ def _store(client: Client, topic: str, data: bytes, result: m.PartitionProduceRe
         entry, offset = decisions.produce(engine, now_ms, partition, batch.header, wrapped)
         return entry
 
+    if client.usage is not None and content_of(queue.name) is not Content.WORK:
+        client.usage.check_space([queue.name])
     if queue.topic is None:
         client.change(queue, decide, dry=True)  # a refused batch leaves the queue as it is
         client.adopt(queue, topic, to_write=True)
