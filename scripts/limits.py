@@ -132,7 +132,7 @@ LIMITS = {
             "HTTP connections of all clients",
             _HTTP.max_connections,
             "`http.max_connections`",
-            "the connection is closed",
+            "`SERVICE_NOT_AVAILABLE`",
         ),
         Limit(
             "body of an HTTP request", _HTTP.max_body_bytes, "`http.max_body_bytes`", Code.MESSAGE_BODY_TOO_LARGE, True
