@@ -32,6 +32,11 @@ def labels(names: Mapping[str, str]) -> str:
     return f"{{{label_set}}}" if label_set else ""
 
 
+def with_label(label_set: str, name: str, text: str) -> str:
+    """Add a label to a formatted label set that is not empty."""
+    return f"{label_set[:-1]},{labels({name: text})[1:]}"
+
+
 class Family(msgspec.Struct):
     """A metric family: the samples of one name."""
 

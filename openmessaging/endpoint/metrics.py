@@ -16,10 +16,12 @@ from typing import Literal
 
 from openmessaging.broker.maintenance import last_backup
 from openmessaging.broker.maintenance.figures import GroupCounts, StoreFigures
+from openmessaging.endpoint.book_metrics import BookMetrics, drop_family, drops_of
 from openmessaging.endpoint.exposition import OTHERS, Counters, Family, Gauge, Histogram, labels, single, text
 from openmessaging.endpoint.stored_windows import stored_windows
 from openmessaging.endpoint.window_metrics import families as window_families
-from openmessaging.endpoint.work_metrics import WorkMetrics
+from openmessaging.endpoint.work_metrics import IdleTimes, WorkMetrics
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.jobs.types import JobCount
 from openmessaging.system import SystemDisk
 from openmessaging.system.machine import files_in_use, resident_bytes
@@ -52,10 +54,12 @@ class Metrics:
         """Additional collectors, called on each scrape."""
         self.kafka_members: Callable[[], Iterable[tuple[str, str]]] = tuple
         """Returns the queue and the group of each consumer that has joined through Kafka's protocol."""
+        self._idle_times = IdleTimes()
         self._figures: StoreFigures | None = None
         self._lock = threading.Lock()
         """Guards the groups' counters and labels: any thread may delete a group. Taken after the store's lock."""
-        self._queue_counters, self._group_counters = Counters(), Counters()
+        self._group_counters = Counters()
+        self._books = BookMetrics(self._max_series)
         self._broadcast: dict[str, str] = {}
         """Labels of the broadcast groups, by queue."""
         self._path = ""
@@ -63,7 +67,8 @@ class Metrics:
     def watch(self, figures: StoreFigures | None, path: str) -> None:
         """Report on a store, or with None on its disk alone. `path` is its directory; empty if it is in memory."""
         self._figures, self._path = figures, path
-        self._queue_counters, self._group_counters = Counters(), Counters()
+        self._group_counters = Counters()
+        self._books = BookMetrics(self._max_series)
         self._broadcast = {}
         if figures is not None:
             figures.observe(self.syncs.observe, self._ending)
@@ -81,7 +86,7 @@ class Metrics:
     def _work(
         self, figures: StoreFigures, jobs: dict[tuple[str, str | None], list[JobCount]]
     ) -> Iterator[Family | None]:
-        work = WorkMetrics(self._max_series)
+        work = WorkMetrics(self._max_series, self._idle_times)
         for (queue, group), counts in jobs.items():
             work.add_jobs(queue, group, counts)
 
@@ -124,23 +129,14 @@ class Metrics:
         return family
 
     def _queues(self, figures: StoreFigures) -> Iterator[Family | None]:
-        queues = figures.queue_ids()
-        readable = Gauge("oms_queue_messages", "Messages that can be read")
-        delayed = Gauge("oms_queue_delayed_messages", "Messages that are not due yet")
-        counters = self._queue_counters
-        counters.only(set(queues.values()))
-        for number, name in enumerate(queues):
+        queues = []
+        for name in figures.queue_ids():
             if (queue := figures.queue(name)) is not None:
-                named = number < self._max_series
-                label_set = labels({"queue": name if named else OTHERS})
-                readable.add(label_set, queue.readable)
-                delayed.add(label_set, queue.delayed)
-                counters.count(queue.id, label_set, (queue.ever_stored,), shared=not named)
+                queues.append(queue)
             yield None
-        yield readable.family()
-        yield delayed.family()
-        help = "Messages ever stored, dead letters included"
-        yield Family("oms_queue_stored_messages_total", "counter", help, list(counters.samples(0)))
+
+        yield from self._books.queues(queues)
+        yield from self._books.namespaces(figures.namespaces(queues))
 
     def _groups(self, figures: StoreFigures) -> Iterator[Family | None]:
         counters, queues = self._group_counters, figures.queue_ids()
@@ -164,6 +160,7 @@ class Metrics:
             yield sums.family()
         with self._lock:
             families = [Family(*each, list(counters.samples(index))) for index, each in enumerate(_GROUP_COUNTERS)]
+            families.append(drop_family("oms_group_dropped_messages_total", counters, len(_GROUP_COUNTERS)))
         yield from families
 
     def _count(self, counters: Counters, group: GroupCounts, *, named: bool) -> str:
@@ -172,7 +169,11 @@ class Metrics:
             label_set = self._broadcast.setdefault(group.queue, labels({"queue": group.queue, "group": BROADCAST}))
         else:
             label_set = labels({"queue": group.queue, "group": group.name}) if named else _OTHER_GROUPS
-        counters.count(group.id, label_set, group.totals, shared=group.broadcast or not named)
+
+        counts = group.counts
+        expired = counts.dropped.get(DropReason.EXPIRED, 0)
+        totals = (expired, group.received, group.redelivered, counts.settled, counts.dead, counts.accepted)
+        counters.count(group.id, label_set, (*totals, *drops_of(counts)), shared=group.broadcast or not named)
         return label_set
 
     def _ending(self, group: GroupCounts) -> None:
@@ -232,8 +233,9 @@ _GROUP_COUNTERS: tuple[tuple[str, Literal["counter"], str], ...] = (
     ("oms_group_redelivered_messages_total", "counter", "Deliveries that were not the first of their message"),
     ("oms_group_acknowledged_messages_total", "counter", "Messages acknowledged"),
     ("oms_group_dead_letters_total", "counter", "Messages that became dead letters"),
+    ("oms_group_accepted_messages_total", "counter", "Messages that the group had to handle"),
 )
-"""In the order of `GroupCounts.totals`."""
+"""The counts of the drops follow these."""
 
 
 def _process() -> Iterable[Family]:

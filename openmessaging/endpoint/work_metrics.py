@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from openmessaging.endpoint.exposition import OTHERS, Family, Gauge, labels
 from openmessaging.model.jobs.types import JobCount, JobState
@@ -13,11 +15,35 @@ NO_GROUP = "(none)"
 _STATES = [state for state in JobState if state is not JobState.UNKNOWN]
 
 
+class IdleTimes:
+    """Remembers when a scrape last found nothing ready in each group.
+
+    A store knows when a message was due, but not when it was given back, or when a pause, a limit or its key let it go.
+    Without this bound, the age would jump to hours at such a moment.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._idle_at: dict[str, float] = {}
+
+    def bound(self, ages: Family) -> Family:
+        """Take note of the ages of a scrape, and return them without the time before their groups were last idle."""
+        now = self._clock()
+        before, self._idle_at = self._idle_at, {}
+
+        bounded = Family(ages.name, ages.kind, ages.help)
+        for suffix, label_set, age in ages.samples:
+            idle_at = self._idle_at[label_set] = before.get(label_set, -math.inf) if age else now
+            bounded.samples.append((suffix, label_set, min(age, round(now - idle_at, 3))))
+        return bounded
+
+
 class WorkMetrics:
     """Collects one scrape. The groups after the first `max_series` are merged as `(others)`."""
 
-    def __init__(self, max_series: int) -> None:
+    def __init__(self, max_series: int, idle_times: IdleTimes) -> None:
         self._max_series = max_series
+        self._idle_times = idle_times
         self._named: set[tuple[str, str]] = set()
 
         help = "How long the oldest job or message that could start now has waited for a consumer"
@@ -45,7 +71,7 @@ class WorkMetrics:
 
     def families(self) -> list[Family]:
         """Return what was reported."""
-        return [self._ages.family(), self._consumers.family(), self._jobs.family()]
+        return [self._idle_times.bound(self._ages.family()), self._consumers.family(), self._jobs.family()]
 
     def _names(self, queue: str, group: str | None) -> dict[str, str]:
         key = (queue, group or NO_GROUP)

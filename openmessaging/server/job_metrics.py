@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import cast
 
 from openmessaging.endpoint.exposition import CONTENT_TYPE, text
-from openmessaging.endpoint.work_metrics import WorkMetrics
+from openmessaging.endpoint.work_metrics import IdleTimes, WorkMetrics
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
 from openmessaging.model.jobs.table import JobTable
 from openmessaging.model.jobs.types import JobCount
@@ -30,6 +30,7 @@ class JobExporter:
     def __init__(self, catalog: Catalog, max_series: int) -> None:
         self._catalog = catalog
         self._max_series = max_series
+        self._idle_times = IdleTimes()
         self._counts: dict[JobQueue, list[JobCount]] = {}
         self._count_again_at = 0.0
         self.route = Route(method="GET", path="/metrics", handler=self._respond, summary="Metrics of jobs", hidden=True)
@@ -40,7 +41,7 @@ class JobExporter:
 
     async def text(self) -> str:
         """Render a scrape. Raises the driver's error while the system is down, so that Prometheus sees that."""
-        work = WorkMetrics(self._max_series)
+        work = WorkMetrics(self._max_series, self._idle_times)
         queues = await self._catalog.queues()
         for queue in queues:
             with suppress(*_CANNOT_TELL):
@@ -59,8 +60,11 @@ class JobExporter:
             work.add_consumers(queue.name, queue.group, len(workers))
 
         driver = await self._catalog.access_point.get_driver()
-        if driver.job_table is not None:
-            age_ms = await cast(JobTable, driver.job_table).ready_age_ms(queue.name, queue.group_name)
+        if driver.job_table is None:
+            return
+
+        age_ms = await cast(JobTable, driver.job_table).ready_age_ms(queue.name, queue.group_name)
+        if age_ms is not None:
             work.add_ready_age(queue.name, queue.group, age_ms / 1000)
 
     async def _count(self, queues: list[JobQueue]) -> None:

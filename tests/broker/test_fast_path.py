@@ -115,7 +115,7 @@ class Twin:
             engine.snapshot(),
             engine.durable,
             {key: (each.end, each.visible) for key, each in engine.partitions.items()},
-            {key: (each.received, each.acknowledged) for key, each in self.counters.by_group.items()},
+            {key: (each.received, each.redelivered) for key, each in self.counters.by_group.items()},
             (log.max_index(), log.durable_index(), log.max_position(), log._last_position),
             log.slice(log.min_position(), log.max_position() - log.min_position()),
             str(self.runner.failure),

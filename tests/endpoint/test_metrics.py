@@ -91,6 +91,64 @@ def test_consumers_are_counted_while_they_are_connected() -> None:
     run(memory(), work)
 
 
+def test_the_books_balance_and_survive_a_restart(tmp_path: Path) -> None:
+    def check(values: Values) -> None:
+        names = ("accepted_messages_total", "settled_messages_total", "dead_letters_total", "waiting_messages")
+        assert [values[f"oms_queue_{name}", "default://orders"] for name in names] == [6, 1, 1, 1]
+        assert values["oms_queue_dropped_messages_total", "default://orders", "purged"] == 3
+        assert values["oms_queue_dropped_messages_total", "default://orders", "retention"] == 0
+
+        names = ("accepted_messages_total", "acknowledged_messages_total", "dead_letters_total", "lag_messages")
+        assert [group(values, name) for name in names] == [6, 1, 1, 1]
+        assert values["oms_group_dropped_messages_total", "default://orders", "g", "purged"] == 3
+
+    async def work(node: Node, access_point: oms.AccessPoint) -> None:
+        for _ in range(5):
+            await access_point.send("orders", b"x")
+        async with access_point.create_pull_consumer("orders", group="g", prefetch=1) as consumer:
+            await (await consumer.receive(timeout=PATIENCE)).ack()
+            await (await consumer.receive(timeout=PATIENCE)).reject()
+
+        await access_point.resource_manager().purge_queue("orders")
+        await access_point.send("orders", b"x")
+        check(await read(node))
+
+    async def look(node: Node, access_point: oms.AccessPoint) -> None:
+        before = await read(node)
+        check(before)
+
+        await access_point.resource_manager().delete_group("orders", "g")
+        after = await read(node)
+        counters = [key for key in before if key[0].startswith("oms_queue_") and key[0].endswith("_total")]
+        assert [key for key in counters if after[key] != before[key]] == []
+
+    run(str(tmp_path / "store"), work)
+    run(str(tmp_path / "store"), look)
+
+
+def test_limits_their_use_and_their_refusals() -> None:
+    async def work(node: Node, access_point: oms.AccessPoint) -> None:
+        manager = access_point.resource_manager()
+        await manager.create_namespace("hr", max_backlog=3)
+        await manager.create_queue("hr://small", max_backlog=2, max_backlog_bytes=9000)
+        for queue in ("hr://small", "hr://small", "hr://other"):
+            await access_point.send(queue, b"x")
+        for queue in ("hr://small", "hr://other", "hr://other"):
+            with pytest.raises(OMSRuntimeException, match="is full"):
+                await access_point.send(queue, b"x")
+
+        values = await read(node)
+        names = ("backlog_messages", "max_backlog_messages", "refused_messages_total")
+        assert [values[f"oms_queue_{name}", "hr://small"] for name in names] == [2, 2, 1]
+        assert [values[f"oms_namespace_{name}", "hr"] for name in names] == [3, 3, 2]
+
+        assert values["oms_queue_max_backlog_bytes", "hr://small"] == 9000
+        assert values["oms_namespace_backlog_bytes", "hr"] == (await manager.describe_namespace("hr")).backlog.bytes
+        assert ("oms_queue_max_backlog_messages", "hr://other") not in values
+
+    run(memory(), work)
+
+
 def test_errors_are_counted_by_code() -> None:
     async def work(node: Node, access_point: oms.AccessPoint) -> None:
         for _ in range(2):

@@ -64,6 +64,7 @@ PAGES = {
     "jobs?state=failed": "out of paper",
     "jobs/done": "echo",
     "jobs/failed": "out of paper",
+    "../metrics": 'state="failed"} 1',
     "job-counts": "echo",
     "job-errors": "out of paper",
     "job-failures": "out of paper",

@@ -5,6 +5,7 @@ import json
 import subprocess
 import sys
 import uuid
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
@@ -21,6 +22,23 @@ from tests.waiting import ENDLESS, until_async
 AGE = "oms_group_oldest_ready_age_seconds"
 CONSUMERS = "oms_group_consumers"
 SYSTEMS = ["oms", *[pytest.param(name, marks=pytest.mark.system(name)) for name in ("postgresql", "redis")]]
+ROOT = Path(__file__).parents[2]
+CLAIM = """
+import asyncio, sys
+from tests.tasks.portable_shop import shop_on
+from tests.tasks.test_job_table import ManualWorker
+
+async def main():
+    shop = shop_on(*sys.argv[1:])
+    async with shop.app.sending():
+        client = shop.app._jobs.client()
+        await (await client.store()).prepare(client.queue(shop.app._jobs.registry(), shop.queue), update=True)
+        async with ManualWorker(shop, lease=3) as worker:
+            await worker.claim()
+            await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
 
 
 class Site(NamedTuple):
@@ -152,6 +170,27 @@ async def test_a_job_that_could_start_ages_once_its_worker_has_gone(site, kind):
     async with oms.connect(site.url) as access_point:
         await access_point.resource_manager().pause_group(site.queue, site.queue)
     assert (await site.scrape())[AGE] == 0
+
+
+@pytest.mark.slow
+async def test_the_job_of_a_killed_worker_ages_and_a_purge_leaves_no_stale_figure(site):
+    shop = site.shop()
+    async with shop.app.sending():
+        await shop.held.aenqueue(1)
+
+    worker = await asyncio.create_subprocess_exec(sys.executable, "-c", CLAIM, site.url, site.queue, cwd=ROOT)
+    try:
+        await site.shows(group=site.queue, **{AGE: 0})
+    finally:
+        worker.kill()
+        await worker.wait()
+
+    await site.ages()
+    await site.shows(consumers=0)
+
+    async with oms.connect(site.url) as access_point:
+        await access_point.resource_manager().purge_queue(site.queue)
+    await site.shows(waiting=0, running=0, retrying=0, **{AGE: 0})
 
 
 async def stopping(shop):

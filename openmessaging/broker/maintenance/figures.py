@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Callable, Container, Iterator
-from typing import NamedTuple
+from collections.abc import Callable, Container, Iterable, Iterator
+from typing import Any, NamedTuple
 
+from openmessaging.broker import backlog, books
 from openmessaging.broker.admin import describe_group, lag_of, read_holes
 from openmessaging.broker.group import Cursor, Group
 from openmessaging.broker.jobs.queues import REDRIVE_GROUP
@@ -20,7 +21,7 @@ from openmessaging.broker.runner import Runner
 from openmessaging.broker.state import Contents
 from openmessaging.model.destination import DEAD_LETTER_SUFFIX
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.spi import Delivery
+from openmessaging.model.spi import Backlog, Delivery, MessageCounts, NamespaceInfo
 
 
 class StoreTotals(NamedTuple):
@@ -40,9 +41,15 @@ class QueueFigures(NamedTuple):
     """The messages of a queue."""
 
     id: int
+    name: str
+    config: dict[str, Any]
     readable: int
     delayed: int
     ever_stored: int
+    counts: MessageCounts
+    backlog: Backlog
+    namespace: str | None
+    """The namespace whose backlog includes this one, if any."""
 
 
 class GroupCounts(NamedTuple):
@@ -52,8 +59,10 @@ class GroupCounts(NamedTuple):
     queue: str
     name: str
     broadcast: bool
-    totals: tuple[int, int, int, int, int]
-    """Messages expired, received, redelivered, acknowledged and dead-lettered."""
+    counts: MessageCounts
+    received: int
+    redelivered: int
+    """These two are counted since the store was opened."""
 
 
 class Unsettled(NamedTuple):
@@ -136,12 +145,36 @@ class StoreFigures:
             queue = self._runner.engine.queues.get(name)
             if queue is None:
                 return None
+
+            extents = backlog.extents_of(queue)
+            size_bytes = sum(extent.size_bytes(self._runner.contents.size) for extent in extents)
+            refused = backlog.refused_by(self._runner.engine, name)
             return QueueFigures(
                 queue.id,
+                name,
+                queue.config,
                 sum(each.visible - each.start - each.holes for each in queue.partitions),
                 sum(each.pending for each in queue.delayed_partitions.values()),
                 sum(each.end for each in queue.partitions),
+                books.queue_counts(queue),
+                Backlog(sum(extent.messages for extent in extents), size_bytes, refused),
+                queue.namespace if backlog.counts_for_namespace(queue) else None,
             )
+
+    def namespaces(self, queues: Iterable[QueueFigures]) -> list[NamespaceInfo]:
+        """Describe all namespaces, given the figures of all queues."""
+        messages = Counter[str | None]()
+        size_bytes = Counter[str | None]()
+        for queue in queues:
+            messages[queue.namespace] += queue.backlog.messages
+            size_bytes[queue.namespace] += queue.backlog.bytes
+
+        engine = self._runner.engine
+        with self._runner.lock:
+            return [
+                NamespaceInfo(name, config, Backlog(messages[name], size_bytes[name], backlog.refused_by(engine, name)))
+                for name, config in engine.namespaces.items()
+            ]
 
     def offsets(self, name: str) -> list[tuple[int, int]]:
         """Return `QueueInfo.offsets` of a queue; empty if it was deleted."""
@@ -177,14 +210,14 @@ class StoreFigures:
                     continue
                 recorded = record(_counts(group, self._counters.by_group[group.id]))
                 if recorded == others and group.throttle is None and group.is_at_rest():
-                    backlog = resting.backlog(group, now_ms)
+                    unsettled = resting.backlog(group, now_ms)
                 else:
                     info = describe_group(group, runner.contents)
                     age = 0.0 if info.oldest_ms is None else max(now_ms - info.oldest_ms, 0) / 1000
-                    backlog = Unsettled(
+                    unsettled = Unsettled(
                         info.lag, info.in_flight, info.retrying, age, info.paused, info.rate_limit or 0.0
                     )
-            yield recorded, backlog
+            yield recorded, unsettled
 
     def services(self, with_jobs: Container[str]) -> Iterator[Service]:
         """Yield how each group is served, oldest first, and then each queue that waits for its first group.
@@ -256,5 +289,5 @@ class _Resting:
 
 
 def _counts(group: Group, count: Count) -> GroupCounts:
-    totals = group.expired, count.received, count.redelivered, count.acknowledged, count.dead
-    return GroupCounts(group.id, group.queue.name, group.name, group.config.broadcast, totals)
+    names = group.id, group.queue.name, group.name
+    return GroupCounts(*names, group.config.broadcast, books.group_counts(group), count.received, count.redelivered)

@@ -37,9 +37,9 @@ def ready_since_ms(engine: Engine, group: Group, contents: StoredContents, now_m
 
 
 def first_stored_ms(queue: Queue, contents: StoredContents) -> int | None:
-    """Return when a queue's oldest message was stored, or None if it has none."""
-    filled = [each for each in queue.partitions if each.start < each.visible]
-    return min((contents.store_ms(each.id, each.start) for each in filled), default=None)
+    """Return when the oldest message was stored that waits for a queue's first group, or None if none does."""
+    filled = [each for each in queue.partitions if each.unclaimed < each.visible]
+    return min((contents.store_ms(each.id, each.unclaimed) for each in filled), default=None)
 
 
 def _is_selective(group: Group) -> bool:

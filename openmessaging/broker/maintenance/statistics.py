@@ -6,8 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from openmessaging.broker.queue import Queue
-from openmessaging.model.destination import DEAD_LETTER_SUFFIX
+from openmessaging.broker.queue import Queue, is_auxiliary
 
 
 class QueueTotals(msgspec.Struct, frozen=True, gc=False):
@@ -22,7 +21,7 @@ class QueueTotals(msgspec.Struct, frozen=True, gc=False):
     delayed: int
     """Messages that are not due yet."""
     settled: int
-    """Of them, those that its groups have settled, once for each group."""
+    """Messages that its groups have acknowledged or made dead letters, once for each group. Drops do not count."""
     lag: int
     """Messages that its groups have not settled, once for each group, those in flight included. Messages that wait for
     the queue's first group count once."""
@@ -39,11 +38,12 @@ def awaits_first_group(queue: Queue) -> bool:
     """Return whether a queue has no group, and keeps its messages for one. Logs, tables and dead letters need none."""
     if queue.groups or queue.compact or queue.config.get("retention") == "keep":
         return False
-    return not queue.name.endswith(DEAD_LETTER_SUFFIX)
+    return not is_auxiliary(queue.name)
 
 
 def _totals(queue: Queue) -> QueueTotals:
-    stored = gone = settled = lag = in_flight = 0
+    stored = gone = lag = in_flight = 0
+    settled = queue.books.settled + queue.books.dead
     for partition in queue.partitions:
         stored += partition.visible
         gone += partition.start + partition.holes
@@ -55,10 +55,10 @@ def _totals(queue: Queue) -> QueueTotals:
             if pending := cursor.pending.size:
                 behind += pending
                 in_flight += pending - cursor.waiting.size
-        settled += stored - behind
+        settled += group.books.settled + group.books.dead
         lag += behind
     if awaits_first_group(queue):
-        lag = stored - gone
+        lag = sum(max(each.visible - each.unclaimed, 0) for each in queue.partitions)
     delayed = (
         sum(partition.pending for partition in queue.delayed_partitions.values()) if queue.delayed_partitions else 0
     )

@@ -28,6 +28,7 @@ _LOOKUPS = {
     "read_checkpoint": 2,
     "list_worker_reports": 3,
     "read_keys": 3,
+    "ready_age": 3,
 }
 """The read-only SQL functions, each with the schema version that introduced it."""
 _PLAIN_WRITES = ("create_queue", "delete_queue", "lock_queue", "send", "trim_before")

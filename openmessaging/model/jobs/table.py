@@ -277,8 +277,11 @@ class JobTable(Protocol):
     async def count(self, queue: str) -> list[JobCount]:
         """Count the jobs by task and state."""
 
-    async def ready_age_ms(self, queue: str, group: str) -> int:
-        """Return for how long a claim could have had a job, or 0. The cost does not grow with the backlog."""
+    async def ready_age_ms(self, queue: str, group: str) -> int | None:
+        """Return for how long a claim could have had a job, or 0. The cost does not grow with the backlog.
+
+        Returns None if the system still has the format of a release that cannot tell.
+        """
 
     async def timeline(self, queue: str, intervals: Intervals) -> list[IntervalCount]:
         """Count the done and failed jobs by task and by the interval of their `since_ms`."""

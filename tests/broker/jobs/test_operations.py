@@ -5,7 +5,6 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from openmessaging.broker.maintenance.counters import GroupCounters
 from openmessaging.model.dead_letter import only_for
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import JOIN, REQUEUES, job_id_of
@@ -92,7 +91,6 @@ async def test_a_job_that_is_given_back_waits_and_keeps_its_attempt(jobs):
 async def test_a_finish_is_one_entry_or_nothing(jobs):
     await jobs.send("a", "b")
     a, b = await jobs.claim(2)
-    jobs.runner.counters = GroupCounters()
     before = jobs.runner.storage.max_index()
     with pytest.raises(OMSRuntimeException, match="1405"):
         await jobs.finish(a, DONE, jobs.batch(call("next"), queue="missing://tasks"))
@@ -102,8 +100,8 @@ async def test_a_finish_is_one_entry_or_nothing(jobs):
     assert jobs.runner.storage.durable_index() == before + 1
     assert not (jobs.directory / "jobs").exists()
     assert await jobs.states() == {"a": "done", "b": "failed", "next": "waiting"}
-    [count] = jobs.runner.counters.by_group.values()
-    assert (count.acknowledged, count.dead) == (1, 1)
+    books = jobs.runner.engine.group(QUEUE, GROUP).books
+    assert (books.settled, books.dead) == (1, 1)
 
 
 async def test_jobs_without_results_need_no_other_queue(open_jobs):

@@ -11,7 +11,7 @@ def counted(client: Client, group: Group) -> tuple[int, int, int, int]:
     assert client.runner.counters is not None
     client.runner.flush()  # acknowledgements wait for the next entry
     count = client.runner.counters.by_group[group.id]
-    return count.received, count.redelivered, count.acknowledged, count.dead
+    return count.received, count.redelivered, group.books.settled, group.books.dead
 
 
 def opened(tmp_path: Path) -> Client:

@@ -62,3 +62,7 @@ def test_stored_settled_and_waiting_over_partitions_and_groups():
         broker.nack(group, lease_id)
     (found,) = totals(broker.engine.queues.values())
     assert (found.lag, found.in_flight) == (group.lag(), group.in_flight()) == (2, 0)
+
+    broker.do(broker.engine.decide_purge(broker.now, QUEUE))
+    (found,) = totals(broker.engine.queues.values())
+    assert (found.settled, found.lag) == (1, 0)

@@ -1,6 +1,7 @@
 """Topics, groups and their offsets."""
 
 import struct
+import time
 
 import httpx
 import pytest
@@ -185,6 +186,18 @@ def test_operators_see_the_client_and_its_group():
             'oms_group_lag_messages{queue="default://t",group="g"} 1',
             'oms_group_acknowledged_messages_total{queue="default://t",group="g"} 2',
         }
+
+
+def test_nothing_is_ready_for_a_group_that_has_only_a_marker_left(served, wire):
+    wire.create("t")
+    producer = Transacting(wire)
+    producer.send("t", b"a")
+    producer.commit()
+    wire.commit("g", "t", 1)
+
+    time.sleep(0.01)  # The marker must be older than the scrape's millisecond.
+    scrape = served.run(served.node.metrics.text()).splitlines()
+    assert 'oms_group_oldest_ready_age_seconds{queue="default://t",group="g"} 0' in scrape
 
 
 def test_a_silent_member_is_removed(served, wire):

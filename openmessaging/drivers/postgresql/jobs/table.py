@@ -224,9 +224,10 @@ class PostgresJobTable:
         rows = await self._pool.call("count_jobs", queue)
         return [JobCount(task, JobState(state), count) for task, state, count in sorted(rows, key=str)]
 
-    async def ready_age_ms(self, queue: str, group: str) -> int:
+    async def ready_age_ms(self, queue: str, group: str) -> int | None:
         """See `JobTable.ready_age_ms`."""
-        return int(await self._pool.value("ready_age", queue, group))
+        age_ms: int | None = await self._pool.value("ready_age", queue, group)
+        return age_ms
 
     async def timeline(self, queue: str, intervals: Intervals) -> list[IntervalCount]:
         """See `JobTable.timeline`."""
