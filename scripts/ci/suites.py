@@ -210,7 +210,7 @@ NIGHTLY = (
         "oms serve: clusters, HTTP with outside clients, and the deployment files",
         tests=[
             _tests("endpoint/", "server/", "testing/", "test_deploy"),
-            _tests(on=["ab", "curl", "h2spec", "java", "kcat", "nginx", "node"]),
+            _tests(on=["ab", "curl", "h2spec", "java", "kcat", "nginx", "node", "prometheus"]),
         ],
     ),
     Suite(
