@@ -268,6 +268,7 @@ nav:
           - design/index.md
           - The broker:
               - design/engine.md
+              - design/accounting.md
               - design/transactions.md
               - design/routing.md
               - design/storage.md
