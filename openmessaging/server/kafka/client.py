@@ -28,6 +28,7 @@ from openmessaging.server.kafka.codec import Message
 from openmessaging.server.kafka.coordinator import AnyGroup, Coordinator
 from openmessaging.server.kafka.fetch_session import FetchSession
 from openmessaging.server.kafka.frames import Request
+from openmessaging.server.kafka.full_queues import RefusedBatches
 from openmessaging.server.kafka.names import group_name
 from openmessaging.server.kafka.refusals import MAX_REASON, Hangup, ends_term, expected_code, kafka_error
 from openmessaging.server.kafka.topics import Topics
@@ -82,6 +83,7 @@ class Client:
         self.uses_store = False
         """Whether the connection ends with this node's term as leader."""
         self.fetch_session = FetchSession(listener.fetch_room)
+        self.refused_batches = RefusedBatches()
         self._has_lost_batch = False
         self._transport = transport
         self._arrived_at = (transport and transport.get_extra_info("sockname")) or ("", 0)

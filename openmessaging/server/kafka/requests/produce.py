@@ -84,10 +84,17 @@ def _store(client: Client, topic: str, data: bytes, result: m.PartitionProduceRe
 
     if client.usage is not None and content_of(queue.name) is not Content.WORK:
         client.usage.check_space([queue.name])
-    if queue.topic is None:
-        client.change(queue, decide, dry=True)  # a refused batch leaves the queue as it is
-        client.adopt(queue, topic, to_write=True)
-    client.change(queue, decide)
+
+    client.refused_batches.check_turn(partition.id, batch.header)
+    try:
+        if queue.topic is None:
+            client.change(queue, decide, dry=True)  # a refused batch leaves the queue as it is
+            client.adopt(queue, topic, to_write=True)
+        client.change(queue, decide)
+    except OMSRuntimeException as failure:
+        client.refused_batches.note(partition.id, batch.header, failure)
+        raise
+
     result.base_offset, result.log_start_offset = offset, partition.start
     if client.usage is not None:
         client.usage.take(wrapped.count, len(data))
