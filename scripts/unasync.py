@@ -36,6 +36,7 @@ RULES = (
     (r"\basync with\b", "with"),
     (r"\basync for\b", "for"),
     (r"\bawait ", ""),
+    (r"\basend_waiting\b", "send_waiting"),
     (r"\buntil_async\b", "until"),
     (r"\b__aenter__\b", "__enter__"),
     (r"\b__aexit__\b", "__exit__"),

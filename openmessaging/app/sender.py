@@ -25,6 +25,7 @@ from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec, decoder, encode
 from openmessaging.model.message import Message
+from openmessaging.model.timing import Seconds
 from openmessaging.runtime.arguments import NO_BODY, messages_of
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.state import ServiceState, not_started
@@ -190,12 +191,15 @@ class Sender:
         properties: Properties | None = None,
         codec: Codec | None = None,
         connection: object = None,
+        wait_for_room: Seconds = 0,
         **headers: Unpack[SendHeaders],
     ) -> SendResult: ...
     @overload
-    async def send(self, queue: Message, /, *, connection: object = None) -> SendResult: ...
+    async def send(self, queue: Message, /, *, connection: object = None, wait_for_room: Seconds = 0) -> SendResult: ...
     @overload
-    async def send(self, queue: Sequence[Message], /, *, connection: object = None) -> Sequence[SendResult]: ...
+    async def send(
+        self, queue: Sequence[Message], /, *, connection: object = None, wait_for_room: Seconds = 0
+    ) -> Sequence[SendResult]: ...
     @await_optional
     @shows_options(SendHeaders)
     async def send(
@@ -207,6 +211,7 @@ class Sender:
         properties: Properties | None = None,
         codec: Codec | None = None,
         connection: object = None,
+        wait_for_room: Seconds = 0,
         **headers: Unpack[SendHeaders],
     ) -> SendResult | Sequence[SendResult]:
         """Send a message to a queue, and return when it is stored.
@@ -229,6 +234,8 @@ class Sender:
             codec: The encoding of `value`. Default: the app's codec.
             connection: A database connection or session whose transaction the send joins. See `Producer.send`. With a
                 `django://` URL, the default is the connection to that database.
+            wait_for_room: The seconds to wait while the queue or its namespace is full. Default: 0, which raises
+                `ErrorKind.QUEUE_FULL` at once.
             **headers: The header fields of `Producer.create_message`, such as `delay`, `ttl`, `priority` and
                 `correlation_id`.
 
@@ -251,7 +258,8 @@ class Sender:
             send: Callable[[], SendResult | Sequence[SendResult]] = partial(self.send_sync, queue)
             return await django_alias.in_orm_thread(send)
 
-        sent: SendResult | Sequence[SendResult] = await self._connection().run(lambda its: its.producer.send(queue))
+        sending = self._connection().run(lambda its: its.producer.send(queue, wait_for_room=wait_for_room))
+        sent: SendResult | Sequence[SendResult] = await sending
         return sent
 
     @overload
@@ -264,12 +272,15 @@ class Sender:
         properties: Properties | None = None,
         codec: Codec | None = None,
         connection: object = None,
+        wait_for_room: Seconds = 0,
         **headers: Unpack[SendHeaders],
     ) -> SendResult: ...
     @overload
-    def send_sync(self, queue: Message, /, *, connection: object = None) -> SendResult: ...
+    def send_sync(self, queue: Message, /, *, connection: object = None, wait_for_room: Seconds = 0) -> SendResult: ...
     @overload
-    def send_sync(self, queue: Sequence[Message], /, *, connection: object = None) -> Sequence[SendResult]: ...
+    def send_sync(
+        self, queue: Sequence[Message], /, *, connection: object = None, wait_for_room: Seconds = 0
+    ) -> Sequence[SendResult]: ...
     @shows_options(SendHeaders)
     def send_sync(
         self,
@@ -280,6 +291,7 @@ class Sender:
         properties: Properties | None = None,
         codec: Codec | None = None,
         connection: object = None,
+        wait_for_room: Seconds = 0,
         **headers: Unpack[SendHeaders],
     ) -> SendResult | Sequence[SendResult]:
         """Send a message from sync code, such as a script, a Django view or a `def` listener. It blocks.
@@ -299,7 +311,11 @@ class Sender:
             results = joined.run_sync(self, connection, joined.sending(self, messages_of(queue)))
             return results[0] if isinstance(queue, Message) else results
         body = self._body(value, codec)
-        return self._block(lambda: self.send(queue, body, key=key, properties=properties, codec=codec, **headers))
+        return self._block(
+            lambda: self.send(
+                queue, body, key=key, properties=properties, codec=codec, wait_for_room=wait_for_room, **headers
+            )
+        )
 
     @shows_options(MessageFields)
     async def send_once(
@@ -656,11 +672,19 @@ class Publisher[T]:
         key: str | None = None,
         properties: Properties | None = None,
         connection: object = None,
+        wait_for_room: Seconds = 0,
         **headers: Unpack[SendHeaders],
     ) -> SendResult:
         """Send a value to this publisher's queue. See `App.send`."""
         return await self._app.send(
-            self.queue, value, key=key, properties=properties, codec=self.codec, connection=connection, **headers
+            self.queue,
+            value,
+            key=key,
+            properties=properties,
+            codec=self.codec,
+            connection=connection,
+            wait_for_room=wait_for_room,
+            **headers,
         )
 
     @shows_options(SendHeaders)
@@ -671,11 +695,19 @@ class Publisher[T]:
         key: str | None = None,
         properties: Properties | None = None,
         connection: object = None,
+        wait_for_room: Seconds = 0,
         **headers: Unpack[SendHeaders],
     ) -> SendResult:
         """Send a value to this publisher's queue from sync code. See `App.send_sync`."""
         return self._app.send_sync(
-            self.queue, value, key=key, properties=properties, codec=self.codec, connection=connection, **headers
+            self.queue,
+            value,
+            key=key,
+            properties=properties,
+            codec=self.codec,
+            connection=connection,
+            wait_for_room=wait_for_room,
+            **headers,
         )
 
     @shows_options(SendHeaders)

@@ -7,6 +7,7 @@ read back and skipped.
 
 from __future__ import annotations
 
+import logging
 import os
 import time
 from collections.abc import Sequence
@@ -16,14 +17,17 @@ import msgspec
 
 from openmessaging.mirror.reader import Taken, begin_at, taken
 from openmessaging.model.batch import encode_own
-from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, bad_argument
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSUnsupportException, bad_argument
 from openmessaging.model.formats.stored import MIRROR_POSITIONS
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.message import Record, body_too_large, partition_of_key
 from openmessaging.model.spi import Capability, Driver, OutgoingBatch, ProducerEpoch, Unique
 from openmessaging.model.timing import NEVER, Timing, expires_ms
+from openmessaging.runtime.failures import LogLimiter
 from openmessaging.system import ownership
 from openmessaging.system.attempts import Attempts
+
+_LOG = logging.getLogger("openmessaging.mirror")
 
 
 class Mark(msgspec.Struct, frozen=True):
@@ -89,12 +93,13 @@ class Writer:
         self._queue = queue
         self._partitions = partitions
         self._like_source = like_source
+        self._refusals = LogLimiter(PATIENCE)
         self._priority = Capability.PRIORITY in driver.capabilities
         self._expiry = Capability.EXPIRY in driver.capabilities
 
     async def write(self, messages: Sequence[Taken], producer: ProducerEpoch | None = None, history: str = "") -> None:
         """Store messages; returns when they are durable. `producer`: numbers them, and keeps `history` with them. Tries
-        again for `PATIENCE` seconds when the target cannot be reached.
+        again for `PATIENCE` seconds when the target cannot be reached, and for as long as it is full.
 
         Raises `Code.MESSAGE_BODY_TOO_LARGE` for a body that the target does not take, and what the driver raises.
         """
@@ -103,7 +108,7 @@ class Writer:
         while True:
             try:
                 if left:
-                    await self._store(left, producer, history)
+                    await self._store_when_room(left, producer, history)
                 return
             except OMSRuntimeException as failure:
                 if not (failure.retryable or failure.indefinite) or not await attempts.pause():
@@ -111,6 +116,19 @@ class Writer:
             if producer is None:
                 there = await self.stored_since(int(begin * 1000))
                 left = [each for each in messages if each.message_id not in there]
+
+    async def _store_when_room(self, messages: Sequence[Taken], producer: ProducerEpoch | None, history: str) -> None:
+        attempts = Attempts(longest=1.0)
+        while True:
+            try:
+                return await self._store(messages, producer, history)
+            except OMSRuntimeException as failure:
+                if failure.kind != ErrorKind.QUEUE_FULL:
+                    raise
+                self._refusals.suppressed(now := time.monotonic())
+                if self._refusals.passes(failure.code, now):
+                    _LOG.warning("the mirror waits for room in its target: %s", failure.reason)
+            await attempts.pause()
 
     async def _store(self, messages: Sequence[Taken], producer: ProducerEpoch | None, history: str) -> None:
         batches = self.batches(messages)

@@ -27,6 +27,7 @@ from openmessaging.model.jobs.call import DEFAULT_QUEUE
 from openmessaging.model.spi import Backoff
 from openmessaging.model.timing import Seconds, check_nack_delay, seconds
 from openmessaging.runtime.arguments import backoff_of
+from openmessaging.runtime.room import checked_wait
 from openmessaging.runtime.timing import MAX_DELAY_MS, delay_ms_of, due_ms_at
 from openmessaging.tasks.limits import Debounce, Limit
 
@@ -47,6 +48,7 @@ class _Common(TypedDict, total=False):
     unique: bool | str
     debounce: Debounce | None
     on_commit: bool | str
+    wait_for_room: Seconds
 
 
 class TaskOptions(_Common, total=False):
@@ -91,6 +93,7 @@ class Options(msgspec.Struct, frozen=True):
     limit: Annotated[Limit | None, _limit] = None
     debounce: Annotated[Debounce | None, _debounce] = None
     at_most_once: Annotated[bool, _flag] = False
+    wait_for_room: Annotated[float, checked_wait] = 0.0
 
 
 def checked(call: str, given: Mapping[str, Any], known: Collection[str]) -> dict[str, Any]:

@@ -20,7 +20,7 @@ R_co = TypeVar("R_co", covariant=True)
 class Submission(Generic[R_co]):
     """The jobs of one `enqueue`, with their handle. `options` are those of each of their tasks."""
 
-    __slots__ = ("_options", "connection", "handle", "owner", "request", "tasks")
+    __slots__ = ("_options", "connection", "handle", "owner", "request", "tasks", "wait_for_room")
 
     def __init__(
         self, owner: TaskOwner, request: EnqueueRequest, handle: JobHandle[R_co], options: Sequence[Options]
@@ -32,6 +32,12 @@ class Submission(Generic[R_co]):
         self.connection = _connection_of(options)
         """The database connection whose transaction the jobs join, or None."""
         self._options = options
+
+        self.wait_for_room = 0.0
+        """The longest time for which one of the tasks waits while its queue is full."""
+        for each in options:
+            if each.wait_for_room > self.wait_for_room:
+                self.wait_for_room = each.wait_for_room
 
         if self.tasks.enqueue_hooks:
             from openmessaging.tasks.hooks import with_properties
@@ -62,7 +68,8 @@ class Submission(Generic[R_co]):
 class JobWrite:
     """Submissions that are stored together.
 
-    They must have the same app, connection and awaited database. One that is unique, debounced or eager must be alone.
+    They must have the same app, connection, awaited database and `wait_for_room`. One that is unique, debounced or
+    eager must be alone.
     """
 
     def __init__(self, submissions: Sequence[Submission[Any]]) -> None:
@@ -72,6 +79,7 @@ class JobWrite:
         self._tasks = first.tasks
         self._connection = first.connection
         self._database = first.awaited_database()
+        self._wait_for_room = first.wait_for_room
 
         self._is_small = len(submissions) == 1
         """Whether the trip to the connection's event loop is a large part of the cost, and so worth avoiding."""
@@ -97,10 +105,18 @@ class JobWrite:
             from asgiref.sync import sync_to_async
 
             await sync_to_async(self.send)()  # The transaction belongs to the thread of the sync code that awaits this.
+        elif self._wait_for_room:
+            await self._owner.client().lines.asend_waiting(self._queues(), self._wait_for_room, self._astore_now)
         else:
-            is_stored = self._is_small and await self._owner.client().aenqueue_directly(self._tasks, self._request)
-            if not is_stored:
-                await self._store()
+            await self._astore_now()
+
+    async def _astore_now(self) -> None:
+        is_stored = self._is_small and await self._owner.client().aenqueue_directly(self._tasks, self._request)
+        if not is_stored:
+            await self._store()
+
+    def _queues(self) -> frozenset[str]:
+        return frozenset(steps[0].queue for steps in self._request.chains())
 
     def _store_blocking(self) -> None:
         if self._tasks.is_eager:
@@ -109,8 +125,17 @@ class JobWrite:
 
         if (connection := self._owner.django_connection()) is not None:
             self._store_joined(connection)
-            return
+        elif self._wait_for_room:
+            self._store_blocking_when_room()
+        else:
+            self._store_now()
 
+    def _store_blocking_when_room(self) -> None:
+        """Wait in the connection's event loop, which refuses a caller that would block that very loop."""
+        lines = self._owner.client().lines
+        self._owner.block(lambda: lines.asend_waiting(self._queues(), self._wait_for_room, self._store))
+
+    def _store_now(self) -> None:
         is_stored = self._is_small and self._owner.client().enqueue_directly(self._tasks, self._request)
         if not is_stored:
             self._owner.block(self._store)

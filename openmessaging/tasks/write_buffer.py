@@ -61,7 +61,7 @@ class WriteBuffer:
         first = self._first
         if submission.tasks is not first.tasks or submission.connection is not first.connection:
             return False
-        if submission.awaited_database() != self._database:
+        if submission.awaited_database() != self._database or submission.wait_for_room != first.wait_for_room:
             return False
         return self._can_share(submission) and self._chosen_ids.isdisjoint(submission.request.chosen_ids)
 
@@ -71,6 +71,8 @@ class WriteBuffer:
             return False
         if self._is_atomic:
             return True
+        if submission.wait_for_room:  # The repeat of a write that was refused in part would store some jobs twice.
+            return False
 
         # Elsewhere a job with notes or a chosen id takes several sends, whose order protects it from a crash.
         match request.steps:

@@ -17,9 +17,11 @@ from openmessaging.model.errors import (
     unsupported,
 )
 from openmessaging.model.spi import Capability
+from tests.drivers.full_queues import drain
 from tests.mirror.flights import COUNT, access_point, fill, killed_in_the_middle, mirror
 from tests.runtime.limited_driver import hide
 from tests.servers import serving
+from tests.waiting import until_async
 
 
 @pytest.fixture(autouse=True)
@@ -337,3 +339,18 @@ async def test_several_queues_are_mirrored_together_and_resumed() -> None:
             copying = Mirror(here, there, name="all", state=Path("state.json"))
             assert await copying.run(await copying.plan(), lambda *_: None) == 7_500
         assert [(await compare(here, there, queue)).is_none for queue in "abc"] == [True] * 3
+
+
+async def test_a_mirror_waits_for_room_in_its_target_and_says_so(tmp_path: Path, caplog: Any) -> None:
+    async with oms.connect(str(tmp_path / "source")) as source, oms.connect(str(tmp_path / "target")) as target:
+        await source.send("orders", "second")
+        await target.resource_manager().update_namespace("default", max_backlog=1)
+        await target.send("bills", "first")
+
+        moving = Mirror(source, target, name="orders", state=tmp_path / "state.json")
+        copying = asyncio.create_task(moving.run(await moving.plan(["orders"]), lambda *_: None))
+        await until_async(lambda: "the mirror waits for room" in caplog.text)
+
+        await drain(target, "bills", 1)
+        assert await copying == 1
+        assert await drain(target, "orders", 1) == ["second"]

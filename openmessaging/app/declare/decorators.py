@@ -131,6 +131,8 @@ class Declarations(JobQueries, ScheduleMethods):
             run_in: Where a `def` task runs. A child `"process"` can be stopped at the time limit or on cancellation. A
                 `"thread"` is cheaper, but cannot be stopped. An `async def` task always runs in the worker's event
                 loop. Default: `"process"`.
+            wait_for_room: The seconds for which `enqueue` waits while the queue or its namespace is full. Default: 0,
+                which raises `ErrorKind.QUEUE_FULL` at once.
             on_commit: With True, the job is sent when the current Django transaction commits, and never after a
                 rollback. Pass a database alias to use another Django connection. Default: False.
 

@@ -9,6 +9,8 @@ the same row has waited for `PATIENCE` seconds, and reads the checkpoint first.
 A row that the system refuses stays in the table, since no queue may be able to take it. It is passed over, with the
 later rows of its key, and tried again after `RETRY_AFTER` seconds. One whose job id is in use is a duplicate, and is
 deleted: it would run as soon as the first job is forgotten.
+
+The rows for a full queue wait in the table too, all of them and in their order, while those for other queues go on.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ import msgspec
 
 from openmessaging.app.outbox import orders
 from openmessaging.model.driver.replay import contents
-from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, bad_argument
+from openmessaging.model.errors import Code, ErrorKind, OMSDestinationException, OMSRuntimeException, bad_argument
 from openmessaging.model.formats.stored import OUTBOX
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Traits
@@ -39,6 +41,10 @@ PATIENCE = 5.0
 """Seconds that a relay on standby leaves a row to the active one before it takes over."""
 RETRY_AFTER = 60.0
 """Seconds between two tries of the rows that were refused."""
+_FULL_PAUSE = 0.5
+"""Seconds between two tries of a full queue."""
+_LOOK_AHEAD = 1_000
+"""How many rows of full queues are passed over to find others. Otherwise each poll would read the whole table."""
 _REFUSALS = frozenset(
     (
         Code.UNSUPPORTED_VERSION,
@@ -118,6 +124,9 @@ class Relay:
         """The rows that are passed over."""
         self._held_keys: set[tuple[str, str | None]] = set()
         self._retry_at: float | None = None
+        self._full: set[str] = set()
+        """The queues that have no room, and are left alone until `_full_until`."""
+        self._full_until = 0.0
         self._errors = LogLimiter(RETRY_AFTER)
 
     def wake(self) -> None:
@@ -160,21 +169,30 @@ class Relay:
         now = asyncio.get_running_loop().time()
         if self._retry_at is not None and now >= self._retry_at:
             self._held, self._held_keys, self._retry_at = set(), set(), None
-        rows = [row for row in await self._outbox.pending(self._batch + len(self._held)) if row.id not in self._held]
+        if now >= self._full_until:
+            self._full.clear()
+
+        passed_over = len(self._held) + (_LOOK_AHEAD if self._full else 0)
+        rows = self._sendable(await self._outbox.pending(self._batch + passed_over))
         # The pause begins when the relay has caught up, so that many refused rows cannot take all its time.
         if self._held and self._retry_at is None and len(rows) < self._batch:
             self._retry_at = now + RETRY_AFTER
         return rows[: self._batch]
 
+    def _sendable(self, rows: list[OutboxRow]) -> list[OutboxRow]:
+        return [row for row in rows if row.id not in self._held and row.queue not in self._full]
+
     async def _send(self, producer: Producer, rows: list[OutboxRow]) -> int:
         """Send and delete rows. If they are refused, as for their total size, each half is tried by itself."""
         self._held.update(row.id for row in rows if row.key is not None and (row.queue, row.key) in self._held_keys)
-        rows = [row for row in rows if row.id not in self._held]
+        rows = self._sendable(rows)
         if not rows:
             return 0
         try:
             cleanups = await self._commit(producer, rows)
         except OMSRuntimeException as failure:
+            if failure.kind == ErrorKind.QUEUE_FULL:
+                return await self._send_where_room(producer, rows, failure)
             if failure.code not in _REFUSALS:
                 raise
             if half := len(rows) // 2:
@@ -189,6 +207,22 @@ class Relay:
         await self._outbox.delete([row.id for row in rows])
         await asyncio.gather(*(cleanup() for cleanup in cleanups))
         return len(rows)
+
+    async def _send_where_room(self, producer: Producer, rows: list[OutboxRow], refusal: OMSRuntimeException) -> int:
+        """After a full queue has refused rows, send those of each queue by themselves, or note the one that is full."""
+        queues = dict.fromkeys(row.queue for row in rows)
+        if len(queues) > 1:
+            return sum([await self._send(producer, [row for row in rows if row.queue == each]) for each in queues])
+
+        now = asyncio.get_running_loop().time()
+        if not self._full:
+            self._full_until = now + _FULL_PAUSE
+        self._full.update(queues)
+
+        self._errors.suppressed(now)
+        if self._errors.passes(refusal.code, now):
+            logger.warning("rows stay in the outbox until there is room: %s", refusal.reason)
+        return 0
 
     async def _commit(self, producer: Producer, rows: list[OutboxRow]) -> list[orders.Cleanup]:
         job_ids: set[str] = set()

@@ -10,7 +10,7 @@ from openmessaging.app.declare.callee import Handler
 from openmessaging.app.declare.listener import CRON_KEY, Listener
 from openmessaging.app.run.cron_store import CronClient, can_resume, cannot_resume
 from openmessaging.model.dead_letter import REDRIVES
-from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.jobs.call import job_id_of
 from openmessaging.model.jobs.types import INTERRUPTED, JobOutcome, JobState
 from openmessaging.model.spi import GroupConfig
@@ -92,8 +92,19 @@ class CronWorker(Worker):
             raise
 
         if self._can_skip(message):
-            await self._producer.send(message.destination, b"", key=CRON_KEY, properties={ENDED: True})
+            await self._mark_end(message)
         return _NO_RESULT
+
+    async def _mark_end(self, message: ReceivedMessage) -> None:
+        """Make the runs that fell due during this one count as overtaken. A full queue must not fail a finished run."""
+        try:
+            await self._producer.send(message.destination, b"", key=CRON_KEY, properties={ENDED: True})
+        except OMSRuntimeException as failure:
+            if failure.kind != ErrorKind.QUEUE_FULL:
+                raise
+            logger.warning(
+                "%s will not skip the last run that fell due meanwhile: %s", self._function.name, failure.reason
+            )
 
     async def _can_resume(self) -> bool:
         return can_resume(self._access_point, await self._access_point.get_driver())

@@ -50,7 +50,7 @@ from openmessaging.connectors.worker.manifests.writer import ManifestWriter
 from openmessaging.connectors.worker.sender import TRANSACTION_BYTES, Sender, is_truncate
 from openmessaging.connectors.worker.store import offset_entries
 from openmessaging.connectors.worker.task import Task
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.key_value import KeyValue, check_size
 from openmessaging.model.message import Message, body_too_large, partition_of_key
 from openmessaging.model.message import Record as StoredRecord
@@ -512,6 +512,8 @@ class SourceTask(Task):
                 if not is_outage(failure):
                     raise
                 await self.errors.wait(failure)
+                if failure.kind == ErrorKind.QUEUE_FULL:  # Nothing was stored, and the broker has not been away.
+                    continue
                 await self.errors.persist(self._take_over)
                 if atomic and moves and changes.items() <= table.values.items():
                     break  # only the response was lost

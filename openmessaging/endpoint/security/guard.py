@@ -24,6 +24,7 @@ from openmessaging.endpoint.spi import Driver
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.replay import Delivery, Refused
 from openmessaging.model.driver.rpc import DirectRequest, Mailboxes, RequestSink, RpcMessage, ServiceInfo
+from openmessaging.model.driver.settings import has_backlog_limits
 from openmessaging.model.driver.transaction import Preparation, Settlement
 from openmessaging.model.errors import Code, ErrorKind, OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.spi import (
@@ -167,7 +168,7 @@ class Guard(DriverDefaults):
         self.need("delete_namespace", Action.MANAGE, f"{name}://", audited=True)
 
         info = await self._driver.describe_namespace(name)
-        if any(value is not None for value in info.config.values()):
+        if has_backlog_limits(info.config):
             self.need("delete_namespace", Action.ADMIN, "")
 
         await self._driver.delete_namespace(name)

@@ -238,6 +238,7 @@ class AccessPoint(Openable):
         key: str | None = None,
         properties: Properties | None = None,
         connection: object = None,
+        wait_for_room: Seconds = 0,
         **headers: Unpack[SendHeaders],
     ) -> SendResult:
         """Send a message, and return when it is stored.
@@ -254,6 +255,7 @@ class AccessPoint(Openable):
             properties: Your own fields, as a mapping from names to strings, bytes, booleans or numbers. Default: none.
             connection: A database connection or session. The send joins its transaction, as in `Producer.send`.
                 Default: send at once.
+            wait_for_room: The seconds to wait while the queue or its namespace is full. Default: 0.
             **headers: Header fields and times, such as `delay`, `ttl` and `priority`. See `Producer.create_message`.
 
         Returns:
@@ -265,6 +267,7 @@ class AccessPoint(Openable):
             OMSDestinationException: The queue does not exist and may not be created (`ErrorKind.NOT_FOUND`).
             OMSTimeOutException: The system did not answer in time (`ErrorKind.TIMEOUT`). The message may still have
                 been stored.
+            OMSRuntimeException: The queue or its namespace is full, and nothing was stored (`ErrorKind.QUEUE_FULL`).
             OMSRuntimeException: The send failed for another of the reasons that `Producer.send` lists.
         """
         producers = self._scope().producers
@@ -273,6 +276,8 @@ class AccessPoint(Openable):
             await producer.start()
 
         message = producer.create_message(queue_of(queue), body, key=key, properties=properties, **headers)
+        if connection is None and wait_for_room:
+            return await producer.send(message, wait_for_room=wait_for_room)
         if connection is None:
             return await producer.send(message)
 

@@ -16,6 +16,7 @@ from openmessaging.connectors.worker.intervals import DEFAULT_INTERVALS
 from openmessaging.connectors.worker.sender import Sender
 from openmessaging.model.errors import ErrorKind, bad_format, error
 from openmessaging.records.record import Record
+from tests.drivers.full_queues import drain
 from tests.waiting import until_async
 
 from .support import QUICK, Collected, Connect, down, in_memory, numbers, pipeline, refuse, run, running, stored
@@ -419,3 +420,13 @@ async def test_what_a_sink_has_written_before_its_fault_does_not_come_again():
         limit[0] = 6
         await run(mq, given)
     assert written == list(range(6))
+
+
+async def test_a_source_waits_for_room_in_its_queue_and_says_so(caplog):
+    async with in_memory() as mq:
+        await mq.resource_manager().create_queue("p", max_backlog=1)
+        await mq.send("p", "first")
+
+        async with running(mq, pipeline(source=numbers(5))):
+            await until_async(lambda: "the queue default://p is full" in caplog.text)
+            assert await drain(mq, "p", 6) == ["first", "0", "1", "2", "3", "4"]

@@ -48,3 +48,20 @@ def test_others_are_answered_401(node: Serving, header: str) -> None:
     assert answer.status_code == 401
     assert answer.json()["code"] == 1401
     assert "Bearer" in answer.headers["www-authenticate"]
+
+
+def test_only_an_admin_of_the_server_can_lift_the_limits_of_a_namespace(users: Path) -> None:
+    admin = {"authorization": f"Bearer {add_user(users, 'root', '* *')}"}
+    team = {"authorization": f"Bearer {add_user(users, 'shop', '* shop://*')}"}
+    new = {"name": "shop", "config": {"max_backlog": 5}}
+
+    with serving(memory(), http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node:
+        namespaces = f"{node.http}/v1/namespaces"
+        assert CLIENT.post(namespaces, json=new, headers=team).status_code == 403
+        assert CLIENT.post(namespaces, json=new, headers=admin).status_code == 201
+
+        assert CLIENT.patch(f"{namespaces}/shop", json={"max_backlog": 6}, headers=team).status_code == 403
+        assert CLIENT.delete(f"{namespaces}/shop", headers=team).status_code == 403  # It could create it again.
+        assert CLIENT.get(f"{namespaces}/shop", headers=team).json()["config"] == {"max_backlog": 5}
+        assert CLIENT.get(f"{namespaces}/default", headers=team).status_code == 403
+        assert CLIENT.delete(f"{namespaces}/shop", headers=admin).status_code == 204

@@ -34,6 +34,7 @@ VALUES = {
 NOT_DRAWN = {
     "on_commit": "It needs Django, and only decides when a job is sent. See tests/tasks/test_on_commit.py.",
     "connection": "Only PostgreSQL has it, and it only decides whether a job is sent. See test_job_table.py.",
+    "wait_for_room": "It only decides when a job is sent to a full queue. See tests/app/test_full_queues.py.",
 }
 
 _OF_TASKS = TaskOptions.__annotations__.keys() - {"rate_limit"}

@@ -9,13 +9,15 @@ from collections.abc import Sequence
 from typing import Any
 
 from openmessaging.model.batch import attributes_of
-from openmessaging.model.errors import bad_argument
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Done, OutgoingBatch, Placement, Unique
 from openmessaging.runtime.aio.primitives import Driver, call, call_within, report
 from openmessaging.runtime.packer import ANYWHERE, NamedPacker, Packer, checked_record, is_directed, route_of
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.timing import is_timed
+
+_MAX_REFUSED = 100_000
 
 
 class OnceDriver:
@@ -65,10 +67,42 @@ async def send_once(
     if key is not None:
         by = outgoing.unique or Unique()
         outgoing.unique = Unique(by.producer, by.epoch, by.sequence, key)
-    placement = (await call_within(timeout, driver.commit, (outgoing,), ()))[0]
+
+    if sequence is not None and isinstance(packer, NamedPacker):
+        placement = await _commit_numbered(driver, packer.refused, outgoing, sequence, timeout)
+    else:
+        placement = (await call_within(timeout, driver.commit, (outgoing,), ()))[0]
+
     origin.placement = placement
     if placement.original is not None:
         origin.born_ms, origin.producer_id, origin.first_sequence = placement.original
     message.origin = origin
     message.position = 0
     return SendResult(origin, 0)
+
+
+async def _commit_numbered(
+    driver: Driver, refused: dict[tuple[str, int], None], outgoing: OutgoingBatch, sequence: int, timeout: float
+) -> Placement:
+    """Store a message under the caller's sequence number.
+
+    The store takes a number for stored once many later ones are. That is wrong for one which a full queue has refused,
+    so those are remembered in `refused`.
+    """
+    number = outgoing.destination, sequence
+    try:
+        placement: Placement = (await call_within(timeout, driver.commit, (outgoing,), ()))[0]
+    except OMSRuntimeException as failure:
+        if failure.kind == ErrorKind.QUEUE_FULL:
+            refused[number] = None
+            if len(refused) > _MAX_REFUSED:
+                refused.pop(next(iter(refused)), None)
+        raise
+
+    is_forgotten = placement.store_ms < 0
+    if is_forgotten and number in refused:
+        reason = f"the sequence {sequence} was refused while the queue was full, and too many later ones are stored now"
+        raise bad_argument(reason, next_step="Send the message under a new sequence number", field="sequence")
+
+    refused.pop(number, None)
+    return placement

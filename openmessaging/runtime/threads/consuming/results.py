@@ -43,7 +43,7 @@ class ResultSender:
                         logger.info("a result of %s is stored already, or is made again: %s", self._name, failure)
                         call.release()
                         return False
-                    will_pass = is_outage(failure) or failure.kind == ErrorKind.DISK_FULL
+                    will_pass = is_outage(failure) or failure.kind in (ErrorKind.DISK_FULL, ErrorKind.QUEUE_FULL)
                     if not will_pass or not call.has_pending():
                         raise
                     has_waited = True
@@ -75,7 +75,7 @@ class ResultSender:
 
 
 def send_result(context: object, attempt: Callable[[], Any]) -> bool:
-    """Run a send or commit for the listener call of `context`, again and again while the system is away.
+    """Run a send or commit for the listener call of `context`, again and again while the system is away or full.
 
     That does not count towards `max_processing`, which begins anew afterwards. Returns False if the messages have lost
     their leases meanwhile: an earlier try has taken effect, or they are delivered again. Raises every other error.

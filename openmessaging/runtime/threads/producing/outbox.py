@@ -23,6 +23,7 @@ from weakref import WeakSet
 import msgspec
 
 from openmessaging.model.blocking_spi import BlockingDriver
+from openmessaging.model.driver.partly_refused import PartlyRefused
 from openmessaging.model.driver.timed_call import TimedCall
 from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import Code, OMSRuntimeException, error
@@ -132,6 +133,8 @@ class Combiner:
         except BaseException as failure:
             for joined in batch:
                 joined.failure = _for_others(failure) if joined is not batch[0] else failure
+            if isinstance(failure, PartlyRefused) and len(failure.refusals) == len(batch):
+                _resolve_each(batch, origin, failure)
         else:
             for position, joined in enumerate(batch):
                 joined.message.origin = joined.origin = origin
@@ -159,6 +162,16 @@ class Combiner:
             self._joined = rest
             first.batch = batch
         first.woken.release()
+
+
+def _resolve_each(batch: list[_WaitingSend], origin: SentOrigin, failure: PartlyRefused) -> None:
+    """Give each thread the outcome of its own message."""
+    origin.placement = failure.placement
+    for position, (joined, refusal) in enumerate(zip(batch, failure.refusals, strict=True)):
+        joined.failure = refusal
+        if refusal is None:
+            joined.message.origin = joined.origin = origin
+            joined.message.position = position
 
 
 def _for_others(failure: BaseException) -> BaseException:
@@ -399,6 +412,8 @@ class Outbox:
             batch.stored(origin, placement)
             self._release(batch.size, len(batch.messages))
         elif failure is not None:
+            if isinstance(failure, PartlyRefused):
+                batch.resolve_each(origin, failure)
             self._fail(batch, failure)
 
     def _fail(self, batch: OpenBatch, failure: BaseException) -> None:

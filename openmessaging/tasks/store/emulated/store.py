@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.jobs.operations import JobConditions, NotePage
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
@@ -184,7 +184,7 @@ class EmulatedJobStore(QueueJobStore):
         try:
             await self._send_new(queue, messages, conditions)
         except OMSRuntimeException as failure:
-            may_be_stored = failure.retryable or failure.indefinite
+            may_be_stored = (failure.retryable or failure.indefinite) and failure.kind != ErrorKind.QUEUE_FULL
             if not may_be_stored:
                 await lookup.notes.delete(lock)
             raise

@@ -93,3 +93,20 @@ def test_listing_does_not_ask_the_driver_per_queue(monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(Admin, "describe_queue", None)
         listed = client.get("/v1/queues").raise_for_status().json()["queues"]
     assert [each["name"] for each in listed] == ["default://a", "default://b", "default://c"]
+
+
+def test_a_full_namespace_answers_503_and_shows_its_backlog(client: httpx.Client, queue: str) -> None:
+    where, namespace = {"namespace": queue}, f"/v1/namespaces/{queue}"
+    assert client.post("/v1/namespaces", json={"name": queue, "config": {"max_backlog": 1}}).status_code == 201
+    assert client.post("/v1/queues/orders/messages", params=where, content=b"x").is_success
+
+    refused = client.post("/v1/queues/orders/messages", params=where, content=b"x")
+    assert (refused.status_code, refused.headers["retry-after"], refused.json()["kind"]) == (503, "1", "queue_full")
+    assert client.get(namespace).json()["backlog"].items() >= {"messages": 1, "refused": 1}.items()
+
+    counts = client.get("/v1/queues/orders", params=where).json()["counts"]
+    assert counts == {"accepted": 1, "waiting": 1, "inFlight": 0, "settled": 0, "dead": 0, "dropped": {}}
+
+    for wrong in ({"no_such": 1}, {"max_backlog": "many"}, {"max_backlog": -1}):
+        assert client.patch(namespace, json=wrong).status_code == 400
+    assert client.patch(namespace, json={"max_backlog": None}).json()["config"] == {}

@@ -1,0 +1,124 @@
+"""What an app does when a queue or its namespace has reached a limit on its backlog."""
+
+import asyncio
+
+import pytest
+
+import openmessaging as oms
+from openmessaging.app.outbox import OutboxRow
+from openmessaging.errors import ErrorKind, OMSRuntimeException
+from tests.app.outbox.test_relay import Rows
+from tests.drivers.full_queues import drain
+from tests.tasks.conftest import disconnect
+from tests.waiting import PATIENCE, until_async
+
+
+def shop(url: str, **options):
+    app = oms.App(url, tasks={"run_in": "thread"})
+
+    @app.task(name="double", **options)
+    async def double(number: int) -> int:
+        return 2 * number
+
+    return app, double
+
+
+async def refusals(mq: oms.AccessPoint, queue: str) -> None:
+    """Wait until a queue has refused a message."""
+    await until_async(lambda: mq.resource_manager().describe_queue(queue), lambda info: info.backlog.refused)
+
+
+ENQUEUES = {
+    "aenqueue": lambda task: task.aenqueue(2),
+    "enqueue": lambda task: asyncio.to_thread(task.enqueue, 2),
+    "aenqueue_many": lambda task: oms.jobs.aenqueue_many([task.step(2), task.step(3)]),
+    "enqueue_many": lambda task: asyncio.to_thread(oms.jobs.enqueue_many, [task.step(2), task.step(3)]),
+    "chain": lambda task: task.step(2).then(task).aenqueue(),
+    "unique": lambda task: task.using(unique=True).aenqueue(2),
+}
+
+
+@pytest.mark.parametrize("way", ENQUEUES)
+async def test_an_enqueue_is_refused_or_waits_for_room(tmp_path, way) -> None:
+    sender, double = shop(str(tmp_path))
+    async with oms.connect(str(tmp_path)) as mq:
+        manager = mq.resource_manager()
+        await manager.create_queue("tasks", max_backlog=1)
+        await double.aenqueue(1)
+
+        with pytest.raises(OMSRuntimeException) as refusal:
+            await ENQUEUES[way](double)
+        assert refusal.value.kind == ErrorKind.QUEUE_FULL
+        refused = (await manager.describe_queue("tasks")).backlog.refused
+
+        waiting = asyncio.ensure_future(ENQUEUES[way](double.using(wait_for_room=PATIENCE)))
+        await until_async(lambda: manager.describe_queue("tasks"), lambda info: info.backlog.refused > refused)
+        await manager.update_queue("tasks", max_backlog=None)
+        await waiting
+
+        assert (await manager.describe_queue("tasks")).counts.accepted == (3 if "many" in way else 2)
+    disconnect(sender)
+
+
+async def test_a_worker_gets_through_retries_and_next_steps_while_its_namespace_is_full(tmp_path) -> None:
+    app, double = shop(str(tmp_path), wait_for_room=PATIENCE)
+
+    @app.task(retry=oms.Backoff(initial=0.001, max_delivery=3))
+    async def flaky(number: int) -> int:
+        if oms.jobs.current_job().attempt == 1:
+            raise OSError("not yet")
+        return number
+
+    async with oms.connect(str(tmp_path)) as mq, app:
+        await mq.resource_manager().update_namespace("default", max_backlog=1)
+        steps = [oms.jobs.group([double.step(n).then(flaky), double.step(n)]) for n in range(3)]
+        handles = [await each.aenqueue() for each in steps]
+
+        assert [await each.aresult(PATIENCE) for each in handles] == [[0, 0], [2, 2], [4, 4]]
+
+
+async def test_a_send_of_an_app_waits_for_room(tmp_path) -> None:
+    async with oms.App(str(tmp_path)) as app, oms.connect(str(tmp_path)) as mq:
+        await mq.resource_manager().create_queue("orders", max_backlog=1)
+        await app.send("orders", "first")
+
+        waiting = asyncio.create_task(asyncio.to_thread(app.send_sync, "orders", "second", wait_for_room=PATIENCE))
+        await refusals(mq, "orders")
+        assert await drain(mq, "orders", 2) == ["first", "second"]
+        await waiting
+
+
+async def test_a_relay_keeps_the_rows_of_a_full_queue_in_order_and_sends_the_others(tmp_path, caplog) -> None:
+    rows = Rows(12)
+    rows.rows.append(OutboxRow("bill", "bills", b"bill", None, {}))
+    app = oms.App(str(tmp_path))
+    app.relay(rows, interval=0.01, batch=8)
+
+    async with oms.connect(str(tmp_path)) as mq:
+        await mq.resource_manager().create_queue("orders", max_backlog=1)
+        await mq.send("orders", "first")
+
+        async with app:
+            assert await drain(mq, "bills", 1) == ["bill"]
+            assert await drain(mq, "orders", 13) == ["first", *map(str, range(12))]
+            await until_async(lambda: not rows.rows)
+
+    assert caplog.text.count("rows stay in the outbox until there is room") == 1
+    assert "could not be sent" not in caplog.text
+
+
+async def test_a_cron_run_that_is_done_does_not_fail_for_its_full_queue(tmp_path, caplog) -> None:
+    app = oms.App(str(tmp_path))
+    runs = []
+
+    @app.cron(every=0.1)
+    async def tidy() -> None:
+        runs.append(oms.jobs.current_job().attempt)
+
+    async with oms.connect(str(tmp_path)) as mq:
+        await mq.resource_manager().update_namespace("default", max_backlog=1)
+        async with app:
+            await until_async(lambda: len(runs) >= 2)
+
+    assert set(runs) == {1}
+    assert "failed" not in caplog.text
