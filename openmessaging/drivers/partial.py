@@ -18,6 +18,7 @@ from typing import Any, cast
 
 from openmessaging.drivers.interface import CORE_AND_CAPABILITIES, refuse
 from openmessaging.model.batch import encode_own
+from openmessaging.model.driver.partly_refused import PartlyRefused
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error, unsupported
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
@@ -386,8 +387,22 @@ async def put_singly[Native](
     if any(answers):
         for at, (begin, end) in enumerate(pairwise(ends)):
             if failures := [each for each in answers[begin:end] if each is not None]:
-                outcomes[at] = failures[-1] if len(failures) == end - begin else stored_in_part(failures[-1])
+                is_refused_whole = len(failures) == end - begin
+                outcomes[at] = failures[-1] if is_refused_whole else _in_part(outcomes[at], answers[begin:end])
     return outcomes
+
+
+def _in_part(placement: Outcome, answers: Sequence[OMSRuntimeException | None]) -> OMSRuntimeException:
+    """Return the error for a batch of which some messages are stored, with the outcome of each if a queue is full."""
+    failures = [each for each in answers if each is not None]
+    failure = stored_in_part(failures[-1])
+    if not isinstance(placement, Placement) or any(each.kind != ErrorKind.QUEUE_FULL for each in failures):
+        return failure
+
+    detailed = PartlyRefused(failure.code, failure.reason, next_step=failure.next_step)
+    detailed.placement = placement
+    detailed.refusals = answers
+    return detailed
 
 
 def stored_in_part(failure: OMSRuntimeException) -> OMSRuntimeException:

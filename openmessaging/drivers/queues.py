@@ -8,10 +8,20 @@ from typing import Any
 import msgspec
 
 from openmessaging.model.driver.settings import QueueConfig, split_start
-from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error, unsupported
+from openmessaging.model.errors import (
+    Code,
+    ErrorKind,
+    OMSRuntimeException,
+    OMSUnsupportException,
+    bad_argument,
+    error,
+    unsupported,
+)
 
 END = 1 << 62
 """An offset after every message."""
+COUNTS_ITSELF = 999_999
+"""The `max_delivery` of a task's group. Its workers count the attempts, and a job may be delivered far more often."""
 _DURATIONS = ("retention_age", "deduplication_window", "tombstone_age")
 _EMULATED = ("compact", "deduplication_window", "expired_queue", "filter")
 
@@ -46,6 +56,29 @@ def checked_settings(config: Mapping[str, Any], supported: Collection[str]) -> d
             other = ', or allow an emulation: connect(…, emulate="all")' if name in _EMULATED else ""
             raise unsupported(name, next_step=f"Leave it out{other}")
     return changed
+
+
+def checked_limit(name: str, value: object) -> int:
+    """Validate one of the `BACKLOG_LIMITS`. Raises `ErrorKind.BAD_ARGUMENT`."""
+    if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= END:
+        raise bad_argument(f"{name}: {value!r}", next_step="Give a whole number, 1 or more", field=name)
+    return value
+
+
+def no_tasks_with_limits(queue: str, system: str) -> OMSRuntimeException:
+    """Build the error for a worker whose queue has a limit that the system applies to every send alike."""
+    reason = (
+        f"{queue} has max_backlog or max_backlog_bytes, and {system} would refuse the retries and next steps of its "
+        "jobs too, so that its workers could wait for themselves"
+    )
+    step = "Use a queue without limits for tasks, or run them on the embedded store or `oms serve`"
+    return OMSUnsupportException(Code.BAD_REQUEST, reason, next_step=step, field="max_backlog")
+
+
+def queue_full(queue: str, detail: str) -> OMSRuntimeException:
+    """Build the error for a send that a queue has refused at its limit (`ErrorKind.QUEUE_FULL`)."""
+    step = "Let its consumers catch up, or send with wait_for_room=SECONDS"
+    return error(Code.STORAGE_SERVICE_BUSY, f"{queue} is full: {detail}", next_step=step, kind=ErrorKind.QUEUE_FULL)
 
 
 def position_of(text: str) -> tuple[int, None] | tuple[None, int]:

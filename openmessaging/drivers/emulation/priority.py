@@ -25,6 +25,7 @@ from openmessaging.drivers.emulation.layer import log_obstacle, outline
 from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.drivers.emulation.side_queues import SideQueueLayer, described, is_side_queue
 from openmessaging.model.driver.replay import Delivery
+from openmessaging.model.driver.settings import BACKLOG_LIMITS
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, unless_missing
 from openmessaging.model.spi import (
     Capability,
@@ -42,7 +43,7 @@ from openmessaging.model.spi import (
 logger = logging.getLogger("openmessaging.emulation")
 
 _SUFFIXES = {priority: f".oms-priority-{priority}" for priority in OTHER_PRIORITIES}
-_INHERITED = ("retention", "retention_age", "retention_bytes", "deduplication_window")
+_INHERITED = ("retention", "retention_age", "retention_bytes", "deduplication_window", *BACKLOG_LIMITS)
 """The settings that a side queue inherits from its queue. A driver can name more."""
 _DESCRIBED_FOR = 5.0
 """Seconds for which a producer caches a queue's description."""

@@ -65,6 +65,8 @@ def native_config(config: Mapping[str, Any], present: Mapping[str, str]) -> dict
                 given["delete.retention.ms"] = str(int(value * 1000))
             case "kafka":
                 continue
+            case "max_backlog" | "max_backlog_bytes":
+                raise unsupported(name, next_step="Leave it out: a topic of Kafka cannot refuse messages")
             case "deduplication_window" | "expired_queue" | "filter":
                 raise unsupported(f"{name}={value!r}", next_step='Allow emulations: connect(…, emulate="all")')
             case _:

@@ -25,6 +25,7 @@ from openmessaging.drivers.nats.subjects import covers
 from openmessaging.drivers.nats.trimmer import Trimmer
 from openmessaging.drivers.partial import Outcome, check_partition, check_spec
 from openmessaging.drivers.partial import dead_letter as store_dead_letters
+from openmessaging.drivers.queues import COUNTS_ITSELF, no_tasks_with_limits
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.message import Record
@@ -121,6 +122,10 @@ class NatsDriver(Admin):
         """Join a consumer group: a durable consumer, see `groups.py`."""
         check_spec(spec, broadcast=True)
         stream = await self._streams.get(spec.destination)
+        if stream.is_limited and spec.config.backoff.max_delivery == COUNTS_ITSELF:
+            self._streams.forget(spec.destination)  # The limit may be removed before the next try.
+            raise no_tasks_with_limits(spec.destination, "NATS")
+
         try:
             group = await self._groups.join(stream, spec)
         except OMSRuntimeException as failure:

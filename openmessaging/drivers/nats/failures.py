@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from openmessaging.drivers.queues import queue_full
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 
 NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
 PASSING = frozenset((10004, 10008, 10009, 10118, 10119, 10158, 10167))
 """Error codes of a cluster that is electing, recovering or overloaded. The request had no effect."""
+_NOT_STORED = 10077
+_AT_LIMIT = ("maximum messages exceeded", "maximum bytes exceeded")
+"""The texts with which a stream with `discard: new` refuses a message. Their code has other causes too."""
 _ROOM = "Free some space, or raise the limits of the stream or the account"
 _ONE_GROUP = "A work queue gives each subject to one group. Join that group, or receive from a subject that none has"
 _TRANSLATIONS = {
@@ -47,6 +51,9 @@ class ApiError(Exception):
 
     def translate_error(self, about: str) -> OMSRuntimeException:
         """Convert to an OMS error."""
+        if self.code == _NOT_STORED and self.args[0] in _AT_LIMIT:
+            return queue_full(about, f"{self.args[0]} ({self.code}); what is sent together must fit as a whole")
+
         code, step = _TRANSLATIONS.get(self.code, (Code.SERVER_ERROR, "Check the server's log"))
         return error(code, f"{about}: {self.args[0]} ({self.code})", next_step=step)
 

@@ -23,6 +23,7 @@ from openmessaging.model.message import Record
 
 PARTITIONS, MARK, RETENTION = "oms-partitions", "oms-mark", "oms-retention"
 COMPACT, DEDUPLICATES, TOMBSTONE_AGE = "oms-compact", "oms-deduplicates", "oms-tombstone-age"
+LIMITED = "oms-backlog"
 """Metadata keys of the streams that this driver creates."""
 MAX_PARTITIONS = 256
 MAX_NAME_BYTES = 255
@@ -48,6 +49,8 @@ class Stream(msgspec.Struct, frozen=True):
     retention: str = "limits"
     trimmed: bool = False
     """Whether consumers delete what all groups have acknowledged."""
+    is_limited: bool = False
+    """Whether it has `max_backlog` or `max_backlog_bytes`."""
     compact: bool = False
     tombstone_ttl: int = 0
     """Seconds after which the server deletes a tombstone; 0: never."""
@@ -84,6 +87,7 @@ class Stream(msgspec.Struct, frozen=True):
             ours=ours,
             retention=config.get("retention", "limits"),
             trimmed=metadata.get(RETENTION) == "consumed" and config.get("retention") == "limits" and not compact,
+            is_limited=LIMITED in metadata,
             compact=compact,
             tombstone_ttl=max(round(float(metadata.get(TOMBSTONE_AGE, 86_400))), 1) if compact and ttl else 0,
             deduplicates=DEDUPLICATES in metadata or not ours,

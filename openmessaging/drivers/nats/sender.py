@@ -340,8 +340,8 @@ def _timed(stream: Stream, partition: int, subject: str, record: Record, headers
         return subject
     if not stream.schedules:
         step = (
-            "Create the queue with this library on NATS 2.12 or newer, without `interest` retention or `discard: new`; "
-            "or connect its producers and consumers with `?native_delays=false&emulate=delay`"
+            "Create the queue with this library on NATS 2.12 or newer, without max_backlog, `interest` retention or "
+            "`discard: new`; or connect its producers and consumers with `?native_delays=false&emulate=delay`"
         )
         raise bad_argument(
             f"the stream of {stream.queue} does not support delayed messages", next_step=step, field="delayTime"

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any
 
 from openmessaging.drivers.nats.layout import (
     COMPACT,
     DEDUPLICATES,
+    LIMITED,
     MARK,
     MAX_PARTITIONS,
     PARTITIONS,
     RETENTION,
     TOMBSTONE_AGE,
 )
-from openmessaging.model.errors import bad_argument, unsupported
+from openmessaging.drivers.queues import checked_limit
+from openmessaging.model.driver.settings import BACKLOG_LIMITS, has_backlog_limits
+from openmessaging.model.errors import Code, OMSUnsupportException, bad_argument, unsupported
 from openmessaging.model.headers import shown
 
 Version = tuple[int, int]
@@ -41,6 +45,7 @@ _CHOICES = {
 }
 _OWN_SUBJECTS = frozenset(("subjects", "mirror", "sources", "subject_transform"))
 """Fields with which a stream's subjects are not partitions."""
+_LIMIT_FIELDS = {"max_backlog": "max_msgs", "max_backlog_bytes": "max_bytes"}
 
 
 def new_config(
@@ -54,11 +59,12 @@ def new_config(
         what = f"partitions: {partitions} is not between 1 and {MAX_PARTITIONS}"
         raise bad_argument(what, next_step="Spread the messages over several queues", field="partitions")
     own = _native(settings.get("nats"), version)
+    is_limited = has_backlog_limits(settings)
     metadata = {MARK: mark, RETENTION: "consumed"}
     config: dict[str, Any] = {
         "name": native,
         "storage": "file",
-        "retention": own.get("retention", "limits"),
+        "retention": own.get("retention", "workqueue" if is_limited else "limits"),
         "discard": "old",
         "allow_direct": True,
         "metadata": metadata,
@@ -74,7 +80,8 @@ def new_config(
     if version >= (2, 12):
         config["allow_atomic"] = "mirror" not in own and own.get("persist_mode") != "async"
         # An interest stream would drop a delayed message, which no consumer is interested in yet.
-        if PARTITIONS in metadata and config["retention"] != "interest" and own.get("discard") != "new":
+        refuses_sends = is_limited or own.get("discard") == "new"
+        if PARTITIONS in metadata and config["retention"] != "interest" and not refuses_sends:
             config |= {"allow_msg_schedules": True, "allow_rollup_hdrs": True}
     return _applied(config, settings, version)
 
@@ -86,11 +93,26 @@ def changed_config(queue: str, info: dict[str, Any], settings: Mapping[str, Any]
         _check_foreign(queue, before, settings, version)
         return before
     config = _applied(before, settings, version)
+    _check_nothing_deleted(queue, before, config, info["state"])
+
     is_used = info["state"]["messages"] or info["state"]["consumer_count"]
     if is_used and (COMPACT in config["metadata"]) != (COMPACT in before["metadata"]):
         reason = f"{queue} has messages or groups, and NATS cannot move them to the subjects of `compact`"
         raise bad_argument(reason, next_step="Declare it before its first use, or use a new queue", field="compact")
     return config
+
+
+def _check_nothing_deleted(queue: str, before: dict[str, Any], after: dict[str, Any], state: dict[str, Any]) -> None:
+    """Raise `Code.BAD_PARAMETER` for a lower limit near the backlog, since NATS cuts a stream down to a new limit.
+
+    The margin is for the messages that arrive until the change takes effect.
+    """
+    old, new = settings_of(before), settings_of(after)
+    for name, used in (("max_backlog", state["messages"]), ("max_backlog_bytes", state.get("bytes", 0))):
+        is_lowered = name in new and new[name] < old.get(name, math.inf)
+        if is_lowered and 2 * used > new[name]:
+            reason = f"{queue} has a backlog of {used:,}, and NATS would delete what exceeds {name}={new[name]:,}"
+            raise bad_argument(reason, next_step="Drain the queue to half of the new limit first", field=name)
 
 
 def settings_of(config: dict[str, Any]) -> dict[str, Any]:
@@ -100,7 +122,9 @@ def settings_of(config: dict[str, Any]) -> dict[str, Any]:
     found: dict[str, Any] = {"retention": metadata.get(RETENTION, "keep") if kind == "limits" else "consumed"}
     if config.get("max_age", 0) > 0:
         found["retention_age"] = config["max_age"] / 10**9
-    if config.get("max_bytes", -1) > 0:
+    if LIMITED in metadata:
+        found |= {name: config[field] for name, field in _LIMIT_FIELDS.items() if config.get(field, -1) > 0}
+    elif config.get("max_bytes", -1) > 0:
         found["retention_bytes"] = config["max_bytes"]
     if COMPACT in metadata:
         found["compact"] = True
@@ -118,7 +142,9 @@ def _applied(before: dict[str, Any], settings: Mapping[str, Any], version: Versi
     metadata = dict(before.get("metadata") or {})
     config = before | {"metadata": metadata}
     for name, value in settings.items():
-        _apply_setting(config, name, value)
+        if name not in (*BACKLOG_LIMITS, "retention_bytes"):
+            _apply_setting(config, name, value)
+    _apply_sizes(config, settings)
 
     own = _native(settings.get("nats"), version)
     subject_fields = sorted(_OWN_SUBJECTS.intersection(own))
@@ -147,8 +173,6 @@ def _apply_setting(config: dict[str, Any], name: str, value: Any) -> None:
         metadata[RETENTION] = value
     elif name == "retention_age":
         config["max_age"] = 0 if value is None else _nanoseconds(name, value)
-    elif name == "retention_bytes":
-        config["max_bytes"] = -1 if value is None else round(_number(name, value))
     elif name == "tombstone_age":
         metadata[TOMBSTONE_AGE] = str(_number(name, value))
     elif name == "deduplication_window":
@@ -163,10 +187,42 @@ def _apply_setting(config: dict[str, Any], name: str, value: Any) -> None:
         raise failure
 
 
+def _apply_sizes(config: dict[str, Any], settings: Mapping[str, Any]) -> None:
+    """Write `retention_bytes` and the limits on the backlog. A stream either deletes or refuses at all its limits."""
+    metadata = config["metadata"]
+    stored = settings_of(config)
+    wanted = {name: settings.get(name, stored.get(name)) for name in (*BACKLOG_LIMITS, "retention_bytes")}
+    limits = {name: checked_limit(name, wanted[name]) for name in BACKLOG_LIMITS if wanted[name] is not None}
+
+    if limits:
+        _check_may_refuse(config, next(iter(limits)), wanted["retention_bytes"] is not None, settings)
+    if limits or LIMITED in metadata:
+        config |= {field: limits.get(name, -1) for name, field in _LIMIT_FIELDS.items()}
+        config["discard"] = "new" if limits else "old"
+        _set(metadata, LIMITED, bool(limits))
+
+    if not limits and "retention_bytes" in settings:
+        size = settings["retention_bytes"]
+        config["max_bytes"] = -1 if size is None else round(_number("retention_bytes", size))
+
+
+def _check_may_refuse(config: dict[str, Any], name: str, deletes_by_size: bool, settings: Mapping[str, Any]) -> None:
+    """Raise OMSUnsupportException unless the limits of a stream would count just its backlog."""
+    if settings.get("retention") == "keep" or COMPACT in config["metadata"]:
+        why, step = "NATS would count the messages that it keeps", 'Leave out retention="keep" and `compact`'
+    elif deletes_by_size:
+        why, step = "a stream cannot both delete and refuse messages by size", "Remove retention_bytes"
+    elif config["retention"] == "limits" or config.get("allow_msg_schedules"):
+        why, step = "NATS cannot make this stream count only its backlog", "Give it when the queue is created"
+    else:
+        return
+    raise OMSUnsupportException(Code.BAD_REQUEST, f"{name} is not supported here: {why}", next_step=step, field=name)
+
+
 def _step_for(name: str) -> str:
     if name in ("filter", "expired_queue"):
         return 'Allow an emulation, connect(…, emulate="all")'
-    return "NATS has retention, retention_age, retention_bytes, compact, tombstone_age, deduplication_window and nats"
+    return "See docs/how-to/nats.md for the settings that NATS has"
 
 
 def _fit_window(config: dict[str, Any], age_before: int) -> None:

@@ -18,7 +18,7 @@ import msgspec
 
 from openmessaging.drivers.pulsar.connection import Connection
 from openmessaging.drivers.pulsar.partitioners import partitioner
-from openmessaging.model.driver.settings import QueueConfig
+from openmessaging.model.driver.settings import BACKLOG_LIMITS, QueueConfig
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error, unsupported
 from openmessaging.model.formats.stored import BROKER_SETTINGS
 
@@ -49,8 +49,11 @@ def checked(config: Mapping[str, Any]) -> dict[str, Any]:
     """
     portable = {name: value for name, value in config.items() if name != "pulsar"}
     for name in sorted(portable.keys() - _RETAINING - {"tombstone_age"}):
-        if name in _EMULATED and portable.pop(name) is None:
+        if name in (*_EMULATED, *BACKLOG_LIMITS) and portable.pop(name) is None:
             continue
+        if name in BACKLOG_LIMITS:
+            step = "Leave it out. Pulsar's backlog quota is checked only now and then, and disconnects the producers"
+            raise unsupported(name, next_step=step)
         step = f"Allow an emulation, emulate=[{_EMULATED[name]!r}]" if name in _EMULATED else "Use pulsar={...}"
         raise unsupported(name, next_step=step)
     try:

@@ -25,6 +25,7 @@ from openmessaging.drivers.rabbitmq.source import RabbitmqSource
 from openmessaging.drivers.rabbitmq.topology import GROUP, NAMES, STREAM, Layout, Topology, no_queue, queue_of
 from openmessaging.model import dead_letter
 from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE, split_name
+from openmessaging.model.driver.settings import BACKLOG_LIMITS
 from openmessaging.model.errors import (
     Code,
     OMSDestinationException,
@@ -131,6 +132,7 @@ class RabbitmqAdmin(PartialDriver):
         layout = await self._afresh(name)
         if not layout.is_whole:
             raise unsupported(f"a stream for {name}, which another library has created,", next_step="Use a new queue")
+        plan_of(layout.partitions, await self._groups.limits(layout), streams=True)  # This refuses a limited queue.
         await Backfill(self._link, self._locks, self._topology, self._copier).run(layout)
 
     async def _keeps(self, layout: Layout) -> bool:
@@ -144,6 +146,8 @@ class RabbitmqAdmin(PartialDriver):
             _check_same_exchange(layout, plan)
             return
 
+        await self._check_same_limits(layout, plan, config)
+
         keeps = await self._keeps(layout)
         needs_additions = plan.bindings or (plan.stream and not keeps)
         if needs_additions and not layout.is_whole:
@@ -154,6 +158,20 @@ class RabbitmqAdmin(PartialDriver):
             if arguments:
                 with suppress(OMSSecurityException):
                     await self._check_arguments(native, arguments)
+
+    async def _check_same_limits(self, layout: Layout, plan: Plan, config: dict[str, Any]) -> None:
+        """Raise OMSUnsupportException if an update would change the limits on a backlog, or does not fit them."""
+        if plan.stream is None and config.keys().isdisjoint(BACKLOG_LIMITS):
+            return
+
+        stored = await self._groups.limits(layout)
+        plan_of(layout.partitions, {**stored, **config}, streams=False)
+
+        for name in BACKLOG_LIMITS:
+            if config.get(name, stored.get(name)) != stored.get(name):
+                reason = f"{layout.name} has {name}={stored.get(name)}, and RabbitMQ cannot change that"
+                step = "Give it when the queue is created"
+                raise OMSUnsupportException(Code.BAD_REQUEST, reason, next_step=step, field=name)
 
     async def _check_arguments(self, native: str, arguments: dict[str, Any]) -> None:
         """Raise `Code.BAD_PARAMETER` if a native queue is known to have other values for these arguments."""

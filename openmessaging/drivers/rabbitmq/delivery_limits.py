@@ -9,8 +9,6 @@ from openmessaging.drivers.rabbitmq.probes import Facts
 ENDLESS = 1_000_000
 """The `max_delivery` from which attempts count as unlimited. For such groups, like those of connectors, keeping the
 order matters more than counting attempts."""
-COUNTS_ITSELF = ENDLESS - 1
-"""The `max_delivery` of a task's group. Its workers count the attempts, and a job may be delivered far more often."""
 _RENEW_AFTER = 10
 """A message is republished after this many returns to its queue, because RabbitMQ 4.0 and later drop it after 20."""
 _RENEW_SOON_AFTER = 2

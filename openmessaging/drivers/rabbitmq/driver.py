@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from openmessaging.drivers.consuming import ForeignSubscription
 from openmessaging.drivers.mapping import unpacked
 from openmessaging.drivers.partial import Outcome, check_partition, check_spec, check_start, put_singly
+from openmessaging.drivers.queues import COUNTS_ITSELF, no_tasks_with_limits, queue_full
 from openmessaging.drivers.rabbitmq import probes
 from openmessaging.drivers.rabbitmq.admin import Options
 from openmessaging.drivers.rabbitmq.alarms import Blocked, WaitingSends
@@ -21,7 +22,8 @@ from openmessaging.drivers.rabbitmq.checks import RabbitmqChecks, no_groups_on_s
 from openmessaging.drivers.rabbitmq.codec import PUBLISHED, to_native
 from openmessaging.drivers.rabbitmq.connection import Link
 from openmessaging.drivers.rabbitmq.dead_letters import LetterSender
-from openmessaging.drivers.rabbitmq.delivery_limits import COUNTS_ITSELF, outlasts_limit
+from openmessaging.drivers.rabbitmq.delivery_limits import outlasts_limit
+from openmessaging.drivers.rabbitmq.failures import is_rejection
 from openmessaging.drivers.rabbitmq.mailboxes import Mailboxes
 from openmessaging.drivers.rabbitmq.management import Management
 from openmessaging.drivers.rabbitmq.ordered import OrderedSource
@@ -98,6 +100,8 @@ class RabbitmqDriver(RabbitmqChecks):
         self._round_robin: dict[str, int] = {}
         self._synced: dict[str, tuple[Layout, bool]] = {}
         """By queue: whether it syncs before it confirms, and the layout for which that was found."""
+        self._limited: dict[str, tuple[Layout, bool]] = {}
+        """The same for whether its nacks mean that it is full."""
 
     async def close(self) -> None:
         """Fail the sends that wait for an alarm to end, wait for the others, and disconnect."""
@@ -132,13 +136,34 @@ class RabbitmqDriver(RabbitmqChecks):
 
     async def put(self, batches: Sequence[OutgoingBatch]) -> Sequence[Outcome]:
         """Publish all messages, wait for all confirms."""
-        outcomes = await put_singly(batches, self._publications, self._sender.publish)
+        outcomes = await put_singly(batches, self._publications, partial(self._publish, batches[0].destination))
         for at, (batch, outcome) in enumerate(zip(batches, outcomes, strict=True)):
             if isinstance(outcome, Placement) and not self._synced[batch.destination][1]:
                 outcomes[at] = replace(outcome, durability=Durability.MEMORY)
             elif isinstance(outcome, OMSRuntimeException) and outcome.code == Code.DESTINATION_NOT_FOUND:
                 self._topology.forget(batch.destination)
         return outcomes
+
+    async def _publish(self, queue: str, publications: list[Publication]) -> list[OMSRuntimeException | None]:
+        """Publish messages to a queue. A nack has no reason, but means `QUEUE_FULL` if the queue has a limit."""
+        failures = await self._sender.publish(publications)
+        if not any(map(is_rejection, failures)) or not await self._refuses_alone(queue):
+            return failures
+
+        full = queue_full(queue, "RabbitMQ refuses messages at its length limit")
+        pairs = zip(publications, failures, strict=True)
+        return [full if is_rejection(failure) and not each.tried else failure for each, failure in pairs]
+
+    async def _refuses_alone(self, queue: str) -> bool:
+        """Return whether a queue is known to have a length limit, and no other native queue stores what it refuses."""
+        try:
+            layout = await self._layout(queue)
+            if len(layout.queues) == 1 and self._limited.get(queue, (None,))[0] is not layout:
+                facts = await probes.facts(self._link, layout.queues[0])
+                self._limited[queue] = layout, bool(facts.limits) or (facts.refuses_when_full and not layout.is_whole)
+        except OMSRuntimeException:
+            return False
+        return len(layout.queues) == 1 and self._limited[queue][1]
 
     async def _syncs(self, layout: Layout) -> bool:
         """Whether a queue syncs before it confirms; True if the account cannot find out. A stream syncs later."""
@@ -208,6 +233,8 @@ class RabbitmqDriver(RabbitmqChecks):
         else:
             joined = await self._groups.join(layout, spec.group, spec.config.start == "earliest")
             facts = await self._facts(joined.queues[0])
+        if facts.limits and spec.config.backoff.max_delivery == COUNTS_ITSELF:
+            raise no_tasks_with_limits(spec.destination, "RabbitMQ")
         spec = await self._within_delivery_limit(spec, facts)
         ordered = spec.config.order == "key"
         if ordered and (problem := await self._order_problem(joined.queues[0], spec.group)):

@@ -27,7 +27,13 @@ from openmessaging.drivers.rabbitmq.reader import Reader
 from openmessaging.drivers.rabbitmq.settings import QUORUM
 from openmessaging.drivers.rabbitmq.topology import NAMES, Layout, binding_key, declare_bound
 from openmessaging.model.destination import DEAD_LETTER_SUFFIX
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, bad_argument
+from openmessaging.model.errors import (
+    Code,
+    OMSRuntimeException,
+    OMSSecurityException,
+    OMSUnsupportException,
+    bad_argument,
+)
 
 logger = logging.getLogger("openmessaging")
 
@@ -90,6 +96,7 @@ class Groups:
                 return Joined(layout.queues)
             if (refusal := no_new_group(layout, group)) is not None:
                 raise refusal
+            await self._check_unlimited(layout, group)
             queues = await self.own_queues(layout, group)
             if not (earliest and await self._reader.keeps(layout)):
                 await self._create(layout, queues, await self._arguments(layout))
@@ -112,9 +119,25 @@ class Groups:
         """Create the group of a broadcast consumer. Raises as `join`."""
         if (refusal := no_new_group(layout, "of a broadcast consumer")) is not None:
             raise refusal
+        await self._check_unlimited(layout, "of a broadcast consumer")
         queues = await self.own_queues(layout, group)
         await self._create(layout, queues, {**QUORUM, "x-expires": BROADCAST_MS})
         return Joined(queues)
+
+    async def limits(self, layout: Layout) -> dict[str, int]:
+        """Return a queue's limits on its backlog, as far as the account can see them."""
+        if len(layout.queues) == 1 and layout.is_whole:
+            with suppress(OMSSecurityException):
+                return (await probes.facts(self._link, layout.queues[0])).limits
+        return {}
+
+    async def _check_unlimited(self, layout: Layout, group: str) -> None:
+        """Refuse a further native queue beside a limited one, since it would store the sends that fail."""
+        if limits := await self.limits(layout):
+            name = next(iter(limits))
+            reason = f"{layout.name} has {name}, so on RabbitMQ it cannot have the further group {group}"
+            step = "Use one group that starts at `earliest`, or a queue without limits"
+            raise OMSUnsupportException(Code.BAD_REQUEST, reason, next_step=step, field=name)
 
     async def _arguments(self, layout: Layout) -> dict[str, Any]:
         """The arguments for a group's queues: quorum, or classic with priorities if the main queue has those."""

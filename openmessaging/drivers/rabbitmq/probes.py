@@ -23,6 +23,7 @@ from aiormq.exceptions import (
 from openmessaging.drivers.rabbitmq.client import Channel
 from openmessaging.drivers.rabbitmq.connection import Link
 from openmessaging.drivers.rabbitmq.failures import missing_name
+from openmessaging.drivers.rabbitmq.settings import LIMIT_ARGUMENTS, LIMITED
 from openmessaging.drivers.rabbitmq.wire import MAX_SHORT_BYTES
 from openmessaging.model.arguments.url_options import typed
 from openmessaging.model.errors import OMSSecurityException
@@ -62,6 +63,18 @@ class Facts(msgspec.Struct):
         """The quorum queue's `x-delivery-limit`, if it has one."""
         limit = self.arguments.get("x-delivery-limit")
         return limit if self.kind == "quorum" and isinstance(limit, int) and limit >= 0 else None
+
+    @property
+    def refuses_when_full(self) -> bool:
+        """Whether the queue has a length limit at which it rejects new messages."""
+        return str(self.arguments.get("x-overflow")).startswith("reject-publish")
+
+    @property
+    def limits(self) -> dict[str, int]:
+        """The queue's `max_backlog` and `max_backlog_bytes`, as far as it was created with them."""
+        if not LIMITED.items() <= self.arguments.items():
+            return {}
+        return {name: self.arguments[native] for name, native in LIMIT_ARGUMENTS.items() if native in self.arguments}
 
     @property
     def minds_consumers(self) -> bool:

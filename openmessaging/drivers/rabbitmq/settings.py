@@ -7,13 +7,19 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from openmessaging.model.errors import OMSRuntimeException, bad_argument, unsupported
+from openmessaging.drivers.queues import checked_limit
+from openmessaging.model.driver.settings import BACKLOG_LIMITS
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException, bad_argument, unsupported
 from openmessaging.model.spi import QueueConfig
 
 QUORUM: dict[str, Any] = {"x-queue-type": "quorum"}
 LONGEST_MS = (1 << 32) - 1
 """RabbitMQ's longest TTL, 49 days."""
-_SUPPORTED = frozenset(("retention", "retention_age", "retention_bytes", "rabbitmq"))
+LIMIT_ARGUMENTS = {"max_backlog": "x-max-length", "max_backlog_bytes": "x-max-length-bytes"}
+LIMITED: dict[str, Any] = {"x-overflow": "reject-publish", "x-delivery-limit": 1_999_999_999}
+"""The further arguments of a queue with such a limit. While it is full, messages can only be requeued, and from 4.0 on
+RabbitMQ would drop one after 20 returns. The odd number also tells the queue from those that others have limited."""
+_SUPPORTED = frozenset(("retention", "retention_age", "retention_bytes", "rabbitmq", *BACKLOG_LIMITS))
 _EXCHANGE_TYPES = ("topic", "direct", "fanout", "headers")
 _SMALLEST_SEGMENT, _LARGEST_SEGMENT = 100_000, 20_000_000
 """The range of a stream's segment size in bytes. Retention drops only whole segments, and only when a new one begins.
@@ -71,7 +77,29 @@ def plan_of(partitions: int, config: Mapping[str, Any], streams: bool) -> Plan:
         raise _wrong("a queue with bindings must have one partition", "Leave out `partitions`")
     if not plan.exchange and (streams or config.get("retention") == "keep"):
         plan.stream = stream
+    _add_limits(plan, config)
     return plan
+
+
+def _add_limits(plan: Plan, config: Mapping[str, Any]) -> None:
+    """Add the limits on the backlog. They belong to one native queue, which must therefore be the only one."""
+    limits = {name: checked_limit(name, config[name]) for name in BACKLOG_LIMITS if config.get(name) is not None}
+    if not limits:
+        return
+
+    obstacles = {
+        "several partitions": plan.partitions > 1,
+        'retention="keep" or the attribute `streams`': plan.stream is not None,
+        "retention_bytes": config.get("retention_bytes") is not None,
+        "an exchange or a classic queue": bool(plan.exchange) or plan.arguments["x-queue-type"] != "quorum",
+    }
+    name = next(iter(limits))
+    for obstacle, is_there in obstacles.items():
+        if is_there:
+            reason = f"{name} is not supported with {obstacle} on RabbitMQ, where it limits a single quorum queue"
+            raise OMSUnsupportException(Code.BAD_REQUEST, reason, next_step="Leave one of them out", field=name)
+
+    plan.arguments |= LIMITED | {LIMIT_ARGUMENTS[name]: limit for name, limit in limits.items()}
 
 
 def _add_own(plan: Plan, given: object) -> None:

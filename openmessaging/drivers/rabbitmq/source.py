@@ -31,7 +31,13 @@ from openmessaging.drivers.rabbitmq.codec import ATTEMPTS, attempt_of, from_nati
 from openmessaging.drivers.rabbitmq.connection import Link, while_open
 from openmessaging.drivers.rabbitmq.deliveries import Consumer, Deliveries, Receipt, by_channel, is_held
 from openmessaging.drivers.rabbitmq.delivery_limits import ENDLESS, may_drop_requeued, renew_after
-from openmessaging.drivers.rabbitmq.failures import LOST, consumer_limit_in, too_many_partitions, translate_error
+from openmessaging.drivers.rabbitmq.failures import (
+    LOST,
+    consumer_limit_in,
+    is_rejection,
+    too_many_partitions,
+    translate_error,
+)
 from openmessaging.drivers.rabbitmq.groups import Joined
 from openmessaging.drivers.rabbitmq.probes import Counts, Facts, counts_on
 from openmessaging.drivers.rabbitmq.retries import Copier, Copy
@@ -108,8 +114,12 @@ class RabbitmqSource(PushedSource):
         self._rescued: set[int] = set()
         """The fingerprints of stranded messages that were republished, so that their originals are dropped on
         redelivery."""
-        self._refused: set[bool] = set()
-        """The kinds of copy that the account may not make: with a delay (True), without (False)."""
+        self._refused: set[bool] = {True} if facts.refuses_when_full else set()
+        """The kinds of copy that are not made: with a delay (True), without (False).
+
+        The account may lack the right. And a delayed copy that finds its queue full would stay in the delay queue for
+        minutes, where it holds up the retries of other queues.
+        """
         self._tasks: set[asyncio.Task[None]] = set()
         self._probing: asyncio.Task[None] | None = None
         self.preparing = joined.prepare and self._start(joined.prepare())
@@ -579,8 +589,9 @@ class RabbitmqSource(PushedSource):
             if counted or delay > 0:
                 self._keep_through_alarm(messages, delay, counted)
                 return
-        except OMSRuntimeException:
-            has_failed = any(map(is_held, need_copy))
+        except OMSRuntimeException as failure:
+            is_full = self._facts.refuses_when_full and is_rejection(failure)  # It still takes a requeued message.
+            has_failed = not is_full and any(map(is_held, need_copy))
             await self._requeue(messages, counted)
             if has_failed:
                 raise

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 import openmessaging as oms
-from openmessaging.drivers.rabbitmq.delivery_limits import COUNTS_ITSELF
+from openmessaging.drivers.queues import COUNTS_ITSELF
 from openmessaging.jobs import current_job
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.tasks.definition import GROUP_RETRY
