@@ -96,7 +96,9 @@ nav:
       - Operate:
           - Deploy: how-to/operate.md
           - Users and TLS: how-to/secure.md
+          - Limit backlogs: how-to/limit-backlogs.md
           - Monitoring: how-to/observe.md
+          - Where messages went: how-to/count-messages.md
           - Dashboard: how-to/dashboard.md
           - Disk space: explanation/storage-in-short.md
           - Back up and restore: how-to/back-up-and-restore.md
