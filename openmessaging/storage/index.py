@@ -437,7 +437,8 @@ class PartitionIndexes:
         self._new_files = True
         """Whether the directory needs a sync; initially true, to cover files of an earlier process."""
 
-        self.clock_watch = ClockWatch(clock or SystemClock())
+        self._clock = clock or SystemClock()
+        self.clock_watch = ClockWatch(self._clock)
         self._seen_jump: Jump | None = None
         self._last_ms = 0
         """The time of the last batch of any partition."""
@@ -561,12 +562,12 @@ class PartitionIndexes:
 
     def date_of(self, partition_id: int, entry: IndexEntry) -> int:
         """Return when a batch was stored: its `timestamp_ms`, unless the clock was wrong. Raises IndexDamaged."""
+        partition = self._partitions.get(partition_id)
+        if partition is None or (not partition.falls and entry.timestamp_ms <= self._clock.now_ms()):
+            return entry.timestamp_ms
+
         with self._lock:
-            now_ms = self.check_clock()
-            partition = self._partitions.get(partition_id)
-            if partition is None or (not partition.falls and entry.timestamp_ms <= now_ms):
-                return entry.timestamp_ms
-            return self._dating(partition, now_ms).date_of(entry)
+            return self._dating(partition, self.check_clock()).date_of(entry)
 
     def _dating(self, partition: IndexFile, now_ms: int) -> Dating:
         seen_ms = self._future_seen[1]
