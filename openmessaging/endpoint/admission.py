@@ -83,8 +83,8 @@ class Seating:
         if seat.make_regular():
             return seat
 
-        if len(self.spares) >= self.sockets.spare:
-            oldest = next(each for each in self.spares if not each.is_kept)
+        oldest = next((each for each in self.spares if not each.is_kept), None)
+        if oldest is not None and len(self.spares) >= self.sockets.spare:
             oldest.leave()
             oldest.evict(self.refusal())
         self.spares[seat] = None

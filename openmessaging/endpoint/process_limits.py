@@ -25,17 +25,30 @@ class SocketBudget:
     """
 
     def __init__(self, files: int | None) -> None:
+        self.taken = 0
+        """Current number of clients."""
+        self._warned = False
+        self._process_files = limit("NOFILE")
+        self._divide(files)
+
+    def _divide(self, files: int | None) -> None:
         self._files = files
         self.limit = sys.maxsize if files is None else max(files - RESERVE, files // 2)
         """Maximum number of clients."""
-        self.taken = 0
-        """Current number of clients."""
         self.spare = _SPARE if files is None else max(2, min(_SPARE, files // 32))
         """How many sockets a listener may have beyond the limit, for probes and admins. See `admission.py`."""
-        self._warned = False
+
+    def _follow_process(self) -> None:
+        """Take up a limit of open files that an operator has changed while the server runs."""
+        files = limit("NOFILE")
+        if files != self._process_files:
+            self._process_files = files
+            self._divide(files)
 
     def enter(self, *, may_be_spare: bool = False) -> bool:
         """Take a slot; return False if none is free."""
+        if self.taken >= self.limit:
+            self._follow_process()
         if self.taken >= self.limit + (self.spare if may_be_spare else 0):
             if not self._warned:
                 self._warned = True

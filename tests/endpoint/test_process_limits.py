@@ -29,6 +29,13 @@ def test_clients_leave_files_to_the_store(caplog: pytest.LogCaptureFixture) -> N
     assert sockets.enter()
 
 
+def test_a_limit_of_files_that_is_raised_applies_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    sockets = SocketBudget(4)
+    assert [sockets.enter() for _ in range(3)] == [True, True, False]
+    monkeypatch.setattr("openmessaging.endpoint.process_limits.limit", lambda _: 6)
+    assert [sockets.enter() for _ in range(2)] == [True, False]
+
+
 @pytest.mark.parametrize("kind", ["oms", "http"])
 def test_idle_connections_are_refused_when_there_is_no_room(kind: str) -> None:
     with serving(memory(), http={"listen": "127.0.0.1:0"}) as server:
