@@ -1,7 +1,7 @@
 // The frame around the pages: who one is, where one is, what is said.
-import { useEffect, useRef } from "preact/hooks";
+import { useEffect } from "preact/hooks";
 import { get } from "./api";
-import { several } from "./format";
+import { Navigation, currentPage } from "./navigation";
 import { ClusterPage, useCluster } from "./pages/cluster";
 import { ConnectionsPage } from "./pages/connections";
 import { DeadLettersPage } from "./pages/dead-letters";
@@ -28,29 +28,6 @@ import { type Theme, theme } from "./theme";
 import type { Cluster } from "./types";
 import { type Loaded, said, useLoaded } from "./use";
 
-const PAGES: [path: string, name: string][] = [
-  ["", "Overview"],
-  ["queues", "Queues"],
-  ["jobs", "Jobs"],
-  ["tasks", "Tasks"],
-  ["errors", "Errors"],
-  ["workers", "Workers"],
-  ["dead-letters", "Dead letters"],
-  ["delayed", "Delayed"],
-  ["schedules", "Schedules"],
-  ["routes", "Routes"],
-  ["windows", "Windows"],
-  ["pipelines", "Pipelines"],
-  ["schemas", "Schemas"],
-  ["connections", "Connections"],
-  ["users", "Users"],
-];
-
-const CLUSTER: [path: string, name: string] = ["cluster", "Cluster"];
-
-/** The page of the address. Without an overview, the jobs come first. */
-const current = (): string => place.value.parts[0] ?? (has("") ? "" : "jobs");
-
 function NoPage() {
   return (
     <Page title="There is no such page">
@@ -62,7 +39,7 @@ function NoPage() {
 }
 
 function Here({ cluster }: { cluster: Loaded<Cluster | null> }) {
-  const [page, rest] = [current(), place.value.parts.slice(1)];
+  const [page, rest] = [currentPage(), place.value.parts.slice(1)];
   if (refused.value) return <SignInPage />;
   if (cluster.data === undefined) return <Waiting failure={cluster.failure} />;
   if (cluster.data && (page === "cluster" || !cluster.data.serving)) return <ClusterPage cluster={cluster.data} failure={cluster.failure} />;
@@ -85,32 +62,9 @@ function Here({ cluster }: { cluster: Loaded<Cluster | null> }) {
   return <NoPage />;
 }
 
-function Navigation({ cluster }: { cluster: Cluster | null }) {
-  const pages = !cluster ? PAGES.filter(([path]) => has(path)) : cluster.serving ? [...PAGES.slice(0, 1), CLUSTER, ...PAGES.slice(1)] : [CLUSTER];
-  const here = cluster && !cluster.serving ? "cluster" : current();
-  const list = useRef<HTMLUListElement>(null);
-  useEffect(() => {
-    list.current?.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "nearest" });
-  }, [here, pages.length]);
-  return (
-    <nav aria-label="Pages">
-      <ul ref={list}>
-        {pages.map(([path, name]) => (
-          <li key={path}>
-            <a href={path ? to(path) : "#/"} aria-current={here === path ? "page" : undefined}>
-              {name}
-              {path === "cluster" && !!cluster?.problems.length && <span class="tag wrong">{several(cluster.problems.length, "problem")}</span>}
-            </a>
-          </li>
-        ))}
-      </ul>
-    </nav>
-  );
-}
-
 const STATES = { connecting: "connecting", live: "live", broken: "no connection" };
 
-function Header({ cluster }: { cluster: Cluster | null }) {
+function Header({ cluster }: { cluster: Cluster | null | undefined }) {
   return (
     <header>
       <div class="bar">
@@ -181,7 +135,7 @@ export function App() {
       <a class="skip" href="#main" onClick={(event) => (event.preventDefault(), document.querySelector<HTMLElement>("main h1")?.focus())}>
         To the content
       </a>
-      <Header cluster={cluster.data ?? null} />
+      <Header cluster={known.data} />
       <main id="main">
         <Here cluster={known} />
       </main>

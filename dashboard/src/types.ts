@@ -82,15 +82,30 @@ export interface Found {
   next: string | null;
 }
 
-export interface Queue {
+export interface MessageCounts {
+  accepted: number;
+  waiting: number;
+  inFlight: number;
+  settled: number;
+  dead: number;
+  dropped: Record<string, number>;
+}
+
+/** A queue or a namespace. Its `config` may have limits on its backlog. */
+export interface Limited {
   name: string;
+  config: Record<string, unknown>;
+  backlog?: { messages: number; bytes: number; refused: number } | null;
+}
+
+export interface Queue extends Limited {
+  counts?: MessageCounts | null;
   partitions: number;
   messages: number;
   delayed: number;
   expired: number;
   groups: string[];
   offsets: { first: number; next: number; laneOf: number | null; priority: number | null }[];
-  config: Record<string, unknown>;
 }
 
 export interface Sent {
@@ -113,6 +128,7 @@ export interface Group {
   paused: boolean;
   /** Messages per second. */
   rateLimit: number | null;
+  counts?: MessageCounts | null;
 }
 
 export interface Redriven {
@@ -357,6 +373,23 @@ export interface Timeline {
   tasks: TaskSeries[];
 }
 
+export interface TaskFailures {
+  task: string;
+  failingSinceTimestamp: number | null;
+  retryingSinceTimestamp: number | null;
+  lastFailureTimestamp: number;
+  lastSuccessTimestamp: number | null;
+  error: string | null;
+  retried: number[];
+  complete: boolean;
+}
+
+export interface Failures {
+  startTimestamp: number;
+  step: number;
+  tasks: TaskFailures[];
+}
+
 export interface ErrorGroup {
   task: string | null;
   error: string;
@@ -423,4 +456,24 @@ export interface JobWorker {
   queues: string[];
   running: JobSummary[];
   lastJobTimestamp: number | null;
+  slots?: number | null;
+  release?: string | null;
+  memoryBytes?: number | null;
+}
+
+export interface QueueCapacity {
+  queue: string;
+  group: string | null;
+  workers: number | null;
+  slots: number | null;
+  usedSlots: number;
+  ready: number | null;
+  paused: boolean;
+  endedLastMinute: number | null;
+}
+
+export interface JobWorkers {
+  workers: JobWorker[];
+  /** Missing if the leader is of an earlier release. */
+  queues?: QueueCapacity[];
 }

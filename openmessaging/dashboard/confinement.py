@@ -44,8 +44,11 @@ class Confinement:
     async def _check(self, request: Request) -> None:
         """Raise `ErrorKind.NOT_FOUND` for another app's resource, and `Code.FORBIDDEN` for a change to a shared one."""
         given = request.input
-        if "namespace" in request.params or isinstance(given, NewNamespace):
+        namespace = request.params.get("namespace")
+        if isinstance(given, NewNamespace) or (namespace is not None and request.method not in SAFE_METHODS):
             raise error(Code.FORBIDDEN, "an app's dashboard cannot change namespaces", next_step=_ELSEWHERE)
+        if namespace is not None and not self._scope.has_namespace(namespace):
+            raise _foreign(f"the namespace {namespace:.200}")
 
         if isinstance(given, NewQueue):
             self._require_queue(full_name(given.name, request.query.namespace))

@@ -218,7 +218,7 @@ NIGHTLY = (
         "the dashboard, built again and used in Chromium",
         tests=[_tests(on=["chromium"])],
         commands=["scripts/dashboard.sh --check"],
-        needs=["node"],
+        needs=["node", "postgresql", "redis"],
     ),
     Suite(
         "clients",

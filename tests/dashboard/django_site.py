@@ -34,6 +34,14 @@ def set_up(url, directory):
         ],
         TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates", "OPTIONS": {"loaders": [loader]}}],
         PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"],
+        LOGGING={
+            "version": 1,
+            "disable_existing_loggers": False,
+            "handlers": {
+                "audit": {"class": "logging.handlers.WatchedFileHandler", "filename": f"{directory}/audit.log"}
+            },
+            "loggers": {"openmessaging.audit": {"handlers": ["audit"], "level": "INFO"}},
+        },
     )
     django.setup()
     call_command("migrate", verbosity=0)

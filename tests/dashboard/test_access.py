@@ -88,7 +88,8 @@ def test_by_keyboard_alone(visit):
     page.keyboard.press("Enter")
     expect(page.get_by_role("heading", name="Overview")).to_be_focused()
     page.get_by_role("link", name="OpenMessaging").focus()
-    for _ in range(3):  # the switch of colours, Overview, Queues
+    expect(page.get_by_role("link", name="Queues", exact=True)).to_be_visible()
+    for _ in range(4):  # the switch of colours, Overview, Jobs, Queues
         page.keyboard.press("Tab")
     expect(page.get_by_role("link", name="Queues", exact=True)).to_be_focused()
     page.keyboard.press("Enter")
@@ -192,6 +193,7 @@ def test_who_may_do_little_sees_little(visit, guarded):
     sign_in(page, "", tokens["cook"])
     expect(page.get_by_text("Rates of all queues are not for you")).to_be_visible()
     expect(page.locator(".tile", has_text="Queues").locator("dd")).to_contain_text("1")
+    expect(page.get_by_role("navigation").get_by_role("link")).to_have_text(["Overview", "Jobs", "Queues"])
     page.get_by_role("link", name="Queues", exact=True).click()
     expect(page.get_by_role("link", name="orders")).to_be_visible()
     expect(page.get_by_role("link", name="secrets")).to_have_count(0)

@@ -45,7 +45,7 @@ def test_signing_in_on_a_follower_and_without_a_quorum(visit, tmp_path):
             expect(page.get_by_role("alert").first).to_contain_text("does not know this account and key")
             sign_in(page, "", token)
             expect(page.locator("h1")).to_have_text("Queues")  # from the leader, through this follower
-            page.get_by_role("link", name=re.compile(r"Cluster ?\d problems?")).click()
+            page.get_by_role("link", name=re.compile(r"Server ?\d problems?")).click()
             expect(row(page, leader)).to_contain_text("leader")
             expect(page.locator(".failure", has_text=f"node {stopped}").first).to_be_visible()
             expect(row(page, follower)).to_contain_text(re.compile("follower ?reachable ?0"))

@@ -50,7 +50,7 @@ def test_retry_cancel_delete_and_run_now(visit, shop, oms_cli):  # noqa: F811
     process, http = started(oms_cli)
     with visit(http=http, refused=re.compile("40[14]")) as page:  # a deleted job may be asked for once more
         sign_in(page, "", "s" * 16)
-        pages = ["Queues", "Jobs", "Tasks", "Errors", "Workers", "Dead letters", "Delayed", "Schedules"]
+        pages = ["Jobs", "Queues", "All jobs", "Tasks", "Errors", "Workers", "Schedules"]
         expect(page.get_by_role("navigation").get_by_role("link")).to_have_text(pages)
         press(page, "Cancel shop.report")
         press(page, "Cancel the job")
@@ -76,7 +76,7 @@ def test_retry_cancel_delete_and_run_now(visit, shop, oms_cli):  # noqa: F811
         expect(page.get_by_text("Sent the message of closing to tasks")).to_be_visible()
         follow(page, "Workers")
         expect(row(page, "worker-1")).to_contain_text("idle")
-        for name in ("Dead letters", "Delayed", "Queues", "tasks"):
+        for name in ("Queues", "Dead letters", "Delayed", "Queues", "tasks"):
             follow(page, name)
             expect(page.locator("h1")).to_contain_text(name)
             settle(page)
@@ -129,7 +129,7 @@ def test_counts_charts_and_a_search(visit, shop):
         expect(page.get_by_role("img", name="shop.charge: 0 done, 1 failed")).to_be_visible()
         press(page, "Week")
         expect(page.get_by_text("A bar stands for 3 h")).to_be_visible()
-        expect(page.get_by_role("img", name="All tasks: 1 done, 1 failed")).to_be_visible()
+        expect(page.get_by_role("img", name="All tasks: 1 done, 1 failed, 1 retried")).to_be_visible()
 
         follow(page, "1 done of shop.echo")
         expect(row(page, shop.ids["done"][-8:])).to_contain_text(re.compile(r"a\.pdf.*\d m?s"))

@@ -1,7 +1,9 @@
 """The dashboard in a browser, behind the cookie login of a Django site that mounts it as the guide does."""
 
+import json
 import subprocess
 import sys
+from contextlib import contextmanager
 
 import pytest
 
@@ -19,27 +21,34 @@ PLACES = ["jobs", "tasks", "errors", "workers", "queues", "schedules", "dead-let
 PLACES += [f"queues/{TASKS}", f"delayed/{TASKS}", f"dead-letters/{TASKS}/default"]
 
 
+@contextmanager
+def django_site(url, directory):
+    """Run the site around the store at a URL, and yield the address of its dashboard."""
+    guide = blocks(ROOT / "docs" / "how-to" / "dashboard.md")
+    (directory / "urls.py").write_text(next(text for _, _, text in guide if "urlpatterns" in text))
+
+    command = [sys.executable, "-m", "tests.dashboard.django_site", url, directory]
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE) as site:
+        try:
+            yield f"http://127.0.0.1:{int(site.stdout.readline())}/staff/jobs"
+        finally:
+            site.kill()
+
+
+def log_in_to(page, name):
+    page.get_by_label("Username").fill(name)
+    page.get_by_label("Password").fill(name)
+    press(page, "Log in")
+    return page
+
+
 @pytest.fixture
 def log_in(visit, shop, tmp_path):
-    guide = blocks(ROOT / "docs" / "how-to" / "dashboard.md")
-    (tmp_path / "urls.py").write_text(next(text for _, _, text in guide if "urlpatterns" in text))
-
-    command = [sys.executable, "-m", "tests.dashboard.django_site", shop.node.url, tmp_path]
-    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE) as site:
-        http = f"http://127.0.0.1:{int(site.stdout.readline())}/staff/jobs"
-
-        def as_user(name, **options):
-            page = visit(http=http, **options)
-            page.get_by_label("Username").fill(name)
-            page.get_by_label("Password").fill(name)
-            press(page, "Log in")
-            return page
-
-        yield as_user
-        site.kill()
+    with django_site(shop.node.url, tmp_path) as http:
+        yield lambda name, **options: log_in_to(visit(http=http, **options), name)
 
 
-def test_an_admin_makes_changes_until_the_login_ends(log_in, shop):
+def test_an_admin_makes_changes_until_the_login_ends(log_in, shop, tmp_path):
     with log_in("admin", refused="403") as page:
         shop.declines = False
         press(page, "Retry shop.charge")
@@ -49,6 +58,10 @@ def test_an_admin_makes_changes_until_the_login_ends(log_in, shop):
         follow(page, "tasks")
         press(page, "Pause default")
         expect(page.get_by_role("button", name="Resume default")).to_be_visible()
+
+        lines = map(json.loads, (tmp_path / "audit.log").read_text().splitlines())
+        changes = [(line["user"], line["operation"], line.get("job")) for line in lines]
+        assert changes == [("admin", "retryJob", shop.ids["failed"]), ("admin", "updateGroup", None)]
 
         page.context.clear_cookies()
         follow(page, "Jobs")

@@ -9,7 +9,7 @@ import { type Column, Table } from "../parts/table";
 import { to } from "../router";
 import { server } from "../session";
 import type { Group } from "../types";
-import { useAction, useData } from "../use";
+import { type Loaded, useAction } from "../use";
 
 const age = (group: Group): string => (group.oldestTimestamp === null ? "–" : span(Date.now() - group.oldestTimestamp));
 
@@ -83,8 +83,8 @@ function Seek({ queue, groups, reload }: { queue: string; groups: Group[]; reloa
   );
 }
 
-export function Groups({ queue }: { queue: string }) {
-  const { data, failure, reload } = useData<{ groups: Group[] }>(path("queues", queue, "groups"), 3);
+export function Groups({ queue, loaded }: { queue: string; loaded: Loaded<{ groups: Group[] }> }) {
+  const { data, failure, reload } = loaded;
   const [asked, ask] = useState<Group | null>(null);
   const [busy, run] = useAction();
   const toggle = async ({ name, paused }: Group): Promise<string> => {
@@ -99,7 +99,7 @@ export function Groups({ queue }: { queue: string }) {
   };
   const columns: Column<Group>[] = [
     { name: "Group", show: title },
-    { name: "Waiting", number: true, show: (group) => brief(group.lag) },
+    { name: "Backlog", number: true, show: (group) => brief(group.lag) },
     { name: "In flight", number: true, wide: true, show: (group) => brief(group.inFlight) },
     { name: "Retrying", number: true, wide: true, show: (group) => brief(group.retrying) },
     { name: "Oldest", number: true, show: age },

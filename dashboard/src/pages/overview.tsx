@@ -1,12 +1,13 @@
 // How the broker is doing, at a glance.
-import { useData } from "../use";
+import { type Loaded, useData } from "../use";
 import { useLive } from "../live";
 import { brief, count, millis, plain, rate, span } from "../format";
 import { DiskSpace } from "../parts/disk";
+import { FullAlerts, Limits } from "../parts/limits";
 import { Backlog, SendLatency, Throughput } from "../parts/lines";
 import { Failure, Page, Tile, Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
-import { type Backlogged, isInternal, useBacklogs } from "../queues";
+import { type Backlogged, isInternal, useBacklogs, useNamespaces } from "../queues";
 import { to } from "../router";
 import type { Overview, QueueRate, Series } from "../types";
 
@@ -14,20 +15,19 @@ const columns: Column<QueueRate>[] = [
   { name: "Queue", show: (each) => <a href={to("queues", each.name)}>{plain(each.name)}</a> },
   { name: "Stored/s", number: true, show: (each) => rate(each.stored) },
   { name: "Settled/s", number: true, show: (each) => rate(each.settled) },
-  { name: "Waiting", number: true, show: (each) => brief(each.lag) },
+  { name: "Backlog", number: true, show: (each) => brief(each.lag) },
   { name: "In flight", number: true, wide: true, show: (each) => brief(each.inFlight) },
 ];
 
 const waiting: Column<Backlogged>[] = [
   { name: "Queue", show: (each) => <a href={to("queues", each.name)}>{plain(each.name)}</a> },
   { name: "Slowest group", wide: true, show: ({ slowest }) => slowest?.name ?? <span class="muted">no consumer yet</span> },
-  { name: "Backlog", number: true, show: (each) => brief(each.backlog) },
+  { name: "Backlog", number: true, show: (each) => brief(each.unsettled) },
   { name: "Oldest", number: true, show: ({ slowest }) => (slowest?.oldestTimestamp ? span(Date.now() - slowest.oldestTimestamp) : "–") },
 ];
 
-function WaitingWork() {
-  const { data, failure } = useBacklogs();
-  const rows = data?.filter((each) => each.backlog > 0 && !isInternal(each.name)).sort((one, other) => other.backlog - one.backlog);
+function WaitingWork({ queues: { data, failure } }: { queues: Loaded<Backlogged[]> }) {
+  const rows = data?.filter((each) => each.unsettled > 0 && !isInternal(each.name)).sort((one, other) => other.unsettled - one.unsettled);
   return (
     <section class="card" aria-labelledby="work">
       <h2 id="work">Waiting work</h2>
@@ -57,6 +57,8 @@ function Lines({ series }: { series: Series }) {
 export function OverviewPage() {
   const { series, newest, denied } = useLive();
   const { data, failure } = useData<Overview>("overview", 5);
+  const queues = useBacklogs();
+  const limited = [...useNamespaces(queues.data), ...(queues.data ?? [])];
   const aside = data && (
     <span class="muted">
       {data.version}, up {span(Date.now() - data.startedMs)}
@@ -70,19 +72,21 @@ export function OverviewPage() {
           <strong>Problem:</strong> {text}. See the server's log.
         </p>
       ))}
+      <FullAlerts among={limited} />
       {denied && <p class="muted">Rates of all queues are not for you: {denied}</p>}
       <dl class="tiles" aria-label="Now">
         <Tile name="Stored" value={newest ? `${rate(newest.stored)}/s` : "–"} />
         <Tile name="Settled" value={newest ? `${rate(newest.settled)}/s` : "–"} />
         <Tile name="Send, p99" value={newest?.sendP99Ms != null ? millis(newest.sendP99Ms) : "–"} note={newest?.sendP50Ms != null ? `p50 ${millis(newest.sendP50Ms)}` : "no sends"} />
-        <Tile name="Waiting" value={data ? brief((newest ?? data).lag) : "–"} note={data ? `${brief((newest ?? data).inFlight)} in flight` : undefined} />
+        <Tile name="Backlog" value={data ? brief((newest ?? data).lag) : "–"} note={data ? `${brief((newest ?? data).inFlight)} in flight` : undefined} />
         <Tile name="Dead letters" value={data ? brief(data.deadLetters) : "–"} wrong={!!data?.deadLetters} />
         <Tile name="Queues" value={data ? count(data.queues) : "–"} note={data ? `${brief(data.messages)} messages` : undefined} />
         <Tile name="Delayed" value={data ? brief(data.delayed) : "–"} />
         <Tile name="Connections" value={newest ? count(newest.connections) : "–"} />
       </dl>
       {!denied && <Lines series={series} />}
-      <WaitingWork />
+      <WaitingWork queues={queues} />
+      <Limits among={limited} />
       <section class="card" aria-labelledby="busy">
         <h2 id="busy">Busy queues</h2>
         <Table

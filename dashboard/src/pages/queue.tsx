@@ -3,13 +3,16 @@ import { useState } from "preact/hooks";
 import { change, path } from "../api";
 import { brief, count, plain, rate, several } from "../format";
 import { useLive } from "../live";
+import { Books } from "../parts/books";
 import { Confirm } from "../parts/confirm";
+import { FullAlerts, Limits } from "../parts/limits";
 import { Backlog, Throughput } from "../parts/lines";
 import { Facts } from "../parts/message";
 import { Failure, Page, Tile, Waiting } from "../parts/page";
+import { useNamespaces } from "../queues";
 import { go, to } from "../router";
 import { has, server } from "../session";
-import type { Queue } from "../types";
+import type { Group, Queue } from "../types";
 import { useAction, useData } from "../use";
 import { Groups } from "./groups";
 import { Search } from "./search";
@@ -64,20 +67,23 @@ function Settings({ queue }: { queue: Queue }) {
 }
 
 export function QueuePage({ name }: { name: string }) {
-  const { data, failure, reload } = useData<Queue>(path("queues", name), 5);
+  const { data, failure, reload } = useData<Queue>(path("queues", name), 3);
+  const groups = useData<{ groups: Group[] }>(data ? path("queues", name, "groups") : null, 3);
+  const limited = [...(data ? [data] : []), ...useNamespaces(data && [data])];
   const { series, newest } = useLive(name);
   return (
     <Page title={plain(name)} above={<a href={to("queues")}>← Queues</a>}>
       {data ? (
         <>
           <Failure text={failure} />
+          <FullAlerts among={limited} />
           <dl class="tiles" aria-label="Now">
             <Tile name="Messages" value={brief(data.messages)} />
             {has("rates") && (
               <>
                 <Tile name="Stored" value={newest ? `${rate(newest.stored)}/s` : "–"} />
                 <Tile name="Settled" value={newest ? `${rate(newest.settled)}/s` : "–"} />
-                <Tile name="Waiting" value={newest ? brief(newest.lag) : "–"} note={newest ? `${brief(newest.inFlight)} in flight` : undefined} />
+                <Tile name="Backlog" value={newest ? brief(newest.lag) : "–"} note={newest ? `${brief(newest.inFlight)} in flight` : undefined} />
               </>
             )}
             {data.delayed > 0 && <Tile name="Delayed" value={brief(data.delayed)} />}
@@ -93,7 +99,9 @@ export function QueuePage({ name }: { name: string }) {
               </div>
             </div>
           )}
-          <Groups queue={name} />
+          <Limits among={limited} />
+          <Groups queue={name} loaded={groups} />
+          <Books queue={data} groups={groups.data?.groups ?? []} />
           {has("messages") && !server.value.readOnly && <SendForm queue={name} sent={reload} />}
           {has("messages") && <Search queue={name} />}
           <details class="card">

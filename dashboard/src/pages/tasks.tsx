@@ -1,13 +1,14 @@
-// Each task's jobs: how many are in each state, and how many were done or failed over time.
-import { useState } from "preact/hooks";
+// Each task's jobs: since when they fail, how many are in each state, and how they have ended over time.
+import { useRef, useState } from "preact/hooks";
 import { query } from "../api";
 import { count, span, sum } from "../format";
+import { FailingTasks } from "../parts/failing";
 import { STATES, jobsWith, total, useCounts } from "../parts/job";
-import { Outcomes } from "../parts/outcomes";
+import { type OutcomeSeries, Outcomes } from "../parts/outcomes";
 import { Failure, Page, Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
 import { Tabs } from "../parts/tabs";
-import type { JobCount, TaskSeries, Timeline } from "../types";
+import type { Failures, JobCount, Timeline } from "../types";
 import { useData } from "../use";
 
 const PERIODS = {
@@ -37,20 +38,36 @@ function columns(counts: JobCount[]): Column<string | null>[] {
   ];
 }
 
-function Charts({ timeline }: { timeline: Timeline }) {
-  const { tasks } = timeline;
-  if (!tasks.length) return <p class="empty">No job that is still kept has ended in this period.</p>;
+/** The series of each task with anything to draw. The two answers may have been given in different intervals. */
+function seriesByTask(timeline: Timeline, failures: Failures | undefined, intervals: number): Map<string | null, OutcomeSeries> {
+  const none = Array<number>(intervals).fill(0);
+  const found = new Map(timeline.tasks.map(({ task, done, failed }) => [task, { done, failed, retried: none, complete: true }]));
 
-  const added = (of: (series: TaskSeries) => number[]): number[] => of(tasks[0]!).map((_, at) => sum(tasks.map((each) => of(each)[at]!)));
+  const shift = failures ? Math.round((timeline.startTimestamp - failures.startTimestamp) / (timeline.step * 1000)) : 0;
+  for (const { task, retried, complete } of failures?.tasks ?? []) {
+    const aligned = none.map((_, at) => retried[at + shift] ?? 0);
+    if (sum(aligned)) found.set(task, { done: none, failed: none, ...found.get(task), retried: aligned, complete });
+  }
+  return found;
+}
+
+function Charts({ timeline, byTask }: { timeline: Timeline; byTask: Map<string | null, OutcomeSeries> }) {
+  const all = [...byTask.values()];
+  if (!all.length) return <p class="empty">No attempt of a job that is still kept has ended in this period.</p>;
+
+  const added = (name: "done" | "failed" | "retried"): number[] => all[0]![name].map((_, at) => sum(all.map((each) => each[name][at]!)));
+  const whole = { done: added("done"), failed: added("failed"), retried: added("retried"), complete: all.every((each) => each.complete) };
   return (
     <>
-      {tasks.length > 1 && <Outcomes title="All tasks" timeline={timeline} series={{ done: added((each) => each.done), failed: added((each) => each.failed) }} />}
+      {all.length > 1 && <Outcomes title="All tasks" timeline={timeline} series={whole} />}
       <div class="charts">
-        {tasks.map((each) => (
-          <Outcomes key={each.task} title={each.task ?? UNNAMED} timeline={timeline} series={each} />
+        {[...byTask.keys()].sort().map((task) => (
+          <Outcomes key={task} title={task ?? UNNAMED} timeline={timeline} series={byTask.get(task)!} />
         ))}
       </div>
-      <p class="empty">A bar stands for {span(timeline.step * 1000)}. A job leaves the charts when it is retried or no longer kept.</p>
+      <p class="empty">
+        A bar stands for {span(timeline.step * 1000)}. <i>Retried</i> counts the failed attempts of jobs that have not succeeded since. A job leaves the charts when you retry it, or when it is no longer kept.
+      </p>
     </>
   );
 }
@@ -59,6 +76,9 @@ export function TasksPage() {
   const [period, setPeriod] = useState<Period>("Hour");
   const { counts, failure } = useCounts();
   const timeline = useData<Timeline>(counts ? `job-timeline${query(PERIODS[period])}` : null, 10);
+  const failures = useData<Failures>(counts ? `job-failures${query(PERIODS[period])}` : null, 10);
+  const failing = useRef<Failures>(undefined); // It stays while another period loads, or the page would jump.
+  failing.current = failures.data ?? failing.current;
   if (!counts) {
     return (
       <Page title="Tasks">
@@ -70,13 +90,14 @@ export function TasksPage() {
   const tasks = [...new Set(counts.map((each) => each.task))].sort();
   return (
     <Page title="Tasks">
+      <FailingTasks tasks={failing.current?.tasks ?? []} />
       <div class="card">
         <Table caption="Jobs by task and state" columns={columns(counts)} rows={tasks} id={String} empty="There is no job." />
       </div>
       <div class="card">
         <Tabs label="Period" tabs={Object.keys(PERIODS).map((name) => ({ value: name, name }))} chosen={period} choose={(name) => setPeriod(name as Period)} />
-        {timeline.data && <Failure text={timeline.failure} />}
-        {timeline.data ? <Charts timeline={timeline.data} /> : <Waiting failure={timeline.failure} />}
+        {timeline.data && <Failure text={timeline.failure ?? failures.failure} />}
+        {timeline.data ? <Charts timeline={timeline.data} byTask={seriesByTask(timeline.data, failures.data, PERIODS[period].intervals)} /> : <Waiting failure={timeline.failure} />}
       </div>
     </Page>
   );

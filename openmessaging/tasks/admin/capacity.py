@@ -8,13 +8,15 @@ from contextlib import suppress
 import msgspec
 
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
-from openmessaging.model.jobs.types import Intervals
+from openmessaging.model.jobs.types import Intervals, JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.presence import WorkerInfo, are_workers_listed
-from openmessaging.tasks.store.interface import JobQueue
+from openmessaging.tasks.store.interface import JobFilter, JobQueue
 
 _MINUTE_MS = 60_000
+_RETRIES = 200
+"""How many retrying jobs of a queue are read to tell how many are due."""
 
 
 class QueueCapacity(msgspec.Struct, rename="camel"):
@@ -31,7 +33,8 @@ class QueueCapacity(msgspec.Struct, rename="camel"):
     used_slots: int
     """How many of those slots have a job, also one of another queue that shares them."""
     ready: int | None = None
-    """The jobs that neither run nor wait for a delay or a back-off. Null if you may not see the group."""
+    """The jobs that neither run nor wait for a delay or a back-off. Null if you may not see the group. Of more than 200
+    retrying jobs, the share that is due is an estimate."""
     paused: bool = False
     """Whether the group is paused."""
     ended_last_minute: int | None = None
@@ -81,6 +84,24 @@ async def _add_backlog(catalog: Catalog, queue: JobQueue, capacity: QueueCapacit
 
     capacity.ready = max(group.lag - group.in_flight - group.retrying, 0)
     capacity.paused = group.paused
+    if group.retrying and await are_workers_listed(catalog):  # Other systems do not tell when a retry is due.
+        capacity.ready += await _count_due_retries(catalog, queue, group.retrying)
+
+
+async def _count_due_retries(catalog: Catalog, queue: JobQueue, retrying: int) -> int:
+    """Count the jobs whose back-off is over. A group's figures do not tell them from those that still wait."""
+    store = await catalog.store()
+    page = await store.page(queue, JobFilter(JobState.RETRYING, limit=_RETRIES))
+
+    now = now_ms()
+    are_due = [row.retry_ms <= now for row in page.jobs]
+    if not page.more or not are_due:
+        return sum(are_due)
+
+    # The unread jobs have failed before all of these, so they are most like the older half.
+    older_half = are_due[len(are_due) // 2 :]
+    unread = max(retrying - len(are_due), 0)
+    return sum(are_due) + unread * sum(older_half) // len(older_half)
 
 
 async def _count_ended(catalog: Catalog, queue: JobQueue) -> int:

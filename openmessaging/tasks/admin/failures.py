@@ -60,15 +60,16 @@ async def failures_by_task(catalog: Catalog, queue: str | None, intervals: Inter
     places: dict[str, dict[JobState, list[JobQueue]]] = defaultdict(lambda: defaultdict(list))
     for found_in, counts in (await catalog.count(queue)).items():
         for each in counts:
-            if each.task not in (None, GROUP):
-                places[each.task or ""][each.state].append(found_in)
+            if each.task is not None and each.task != GROUP:
+                places[each.task][each.state].append(found_in)
 
     tasks = sorted(task for task, states in places.items() if states.keys() & _WITH_FAILURES)
+    sharing = sum(JobState.RETRYING in places[task] or JobState.FAILED in places[task] for task in tasks)
     store = await catalog.store()
 
     found = []
     for task in tasks:
-        reader = _TaskReader(store, task, places[task], share=1 / len(tasks))
+        reader = _TaskReader(store, task, places[task], share=1 / max(sharing, 1))
         if failures := await reader.read(intervals):
             found.append(failures)
     return found

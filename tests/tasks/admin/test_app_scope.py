@@ -168,6 +168,7 @@ async def test_a_mounted_dashboard_changes_no_queue_or_schedule_of_another_app(t
             queues = (await browser.get("queues")).json()["queues"]
             assert {each["name"].partition(".")[0] for each in queues} == {shop.queue}
             assert (await browser.get("namespaces")).json()["names"] == ["default"]
+            assert (await browser.get("namespaces/theirs")).status_code == 404
 
             assert [each["name"] for each in (await browser.get("schedules")).json()["schedules"]] == [own]
             assert (await browser.delete(f"schedules/{own}")).status_code == 204

@@ -4,7 +4,9 @@ from importlib.metadata import version
 
 import pytest
 
+import openmessaging as oms
 from openmessaging.tasks import presence
+from openmessaging.tasks.admin.bulk import Action, change_matching
 from openmessaging.tasks.admin.capacity import capacity_by_queue
 from openmessaging.tasks.worker_report import read_report
 from tests.tasks.admin.conftest import Billing
@@ -54,6 +56,22 @@ async def test_a_backlog_is_compared_with_slots_that_two_queues_share(new_app):
 
     async with billing.app.sending():
         assert await presence._reports(billing.catalog, await billing.catalog.queues()) == {}
+
+
+@pytest.mark.parametrize("read", [200, 4])
+async def test_a_retry_is_ready_once_its_back_off_is_over(billing, monkeypatch, read):
+    monkeypatch.setattr("openmessaging.tasks.admin.capacity._RETRIES", read)
+    patient = billing.app.task(name="patient", retry=oms.Backoff(3600, maximum=3600))(billing.fail_with)
+
+    async with billing.app:
+        handles = [await patient.aenqueue("down") for _ in range(10)]
+        for handle in handles:
+            await until_async(handle.ajob, lambda job: job.state == "retrying")
+        assert (await capacity(billing)).ready == 0
+
+    async with billing.app.sending():
+        await change_matching(billing.catalog, Action.RUN_NOW, billing.selection())
+        assert (await capacity(billing)).ready == 10
 
 
 async def test_a_report_follows_the_memory_and_replaces_the_one_before(billing, monkeypatch):
