@@ -62,6 +62,12 @@ def cancel_all(client, headers=FROM_PAGE):
     return client.post("v1/job-cancellations", json={"all": True, "state": "waiting"}, headers=headers)
 
 
+def test_prometheus_gets_the_metrics_of_jobs_if_it_is_allowed(mount):
+    client = mount(allow=lambda request: request.headers.get("Authorization") == "Bearer secret")
+    assert 'state="failed"} 1' in client.get("metrics", headers={"Authorization": "Bearer secret"}).text
+    assert client.get("metrics").status_code == 403
+
+
 def test_the_page_and_its_api_work_under_a_prefix(mount):
     client = mount()
     page = client.get("")
