@@ -9,11 +9,12 @@ from functools import partial
 from openmessaging.broker.contents import StoredContents
 from openmessaging.broker.draft import Limits
 from openmessaging.broker.engine import Engine, Random
-from openmessaging.broker.entry import Compact, DeleteQueue, Entry, Generation, Trim, decode
+from openmessaging.broker.entry import Compact, DeleteQueue, Entry, Generation, SetBack, Trim, decode
 from openmessaging.broker.jobs.index import JobIndex
 from openmessaging.broker.reindex import index_compaction, rebuild_indexes
 from openmessaging.broker.timers import delays
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.storage.clock_watch import Jump
 from openmessaging.storage.files import failed
 from openmessaging.storage.index import IndexDamaged, PartitionIndexes
 from openmessaging.storage.interface import Storage, StoredEntry
@@ -84,6 +85,8 @@ class Applier:
         for operation in entry.operations:
             if operation.__class__ is DeleteQueue:  # first: afterwards its partitions are unknown
                 self._drop_indexes(operation.queue_id)
+            elif operation.__class__ is SetBack:
+                self.indexes.note_jump(Jump(entry.now_ms + operation.by_ms, entry.now_ms))
         copies = engine.apply_entry(entry, index, stored.body_position, spans, self.indexes.add, stored.body)
         self.applied = index
         if copies and _copies_are_current(engine, entry, index):

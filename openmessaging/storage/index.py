@@ -551,14 +551,22 @@ class PartitionIndexes:
             jump = self.clock_watch.last_jump
             if jump is not None and jump is not self._seen_jump:
                 self._seen_jump = jump
-                if jump.to_ms < jump.from_ms:
-                    self._fall = jump
-                    self._last_ms = min(self._last_ms, now_ms)
+                self.note_jump(jump)
 
             # A follower stores the batches of a leader whose clock is ahead.
             if self._last_ms > now_ms + JUMP_MS and self._last_ms != self._future_seen[0]:
                 self._future_seen = self._last_ms, now_ms
             return now_ms
+
+    def note_jump(self, jump: Jump) -> None:
+        """Record how far the store's clock has fallen. The times of the batches leave out the pause between them."""
+        if jump.from_ms - jump.to_ms <= JUMP_MS:
+            return
+
+        with self._lock:
+            self._drain()
+            self._fall = jump
+            self._last_ms = min(self._last_ms, jump.to_ms)
 
     def date_of(self, partition_id: int, entry: IndexEntry) -> int:
         """Return when a batch was stored: its `timestamp_ms`, unless the clock was wrong. Raises IndexDamaged."""

@@ -126,6 +126,7 @@ def test_a_message_ages_and_is_deleted_in_time(site, error, is_followed):
     site.client.admin.create_queue(QUEUE, 1, {"retention_age": HOUR})
     site.client.send("before", queue="default://other")
     site.client.join()
+    site.wait(5 * HOUR)
     site.go_wrong(error)
     site.client.send("during")
     site.correct()
