@@ -19,13 +19,16 @@ _WITHOUT_ADMINISTRATION = ("mosquitto",)
     ]
 )
 def system(request):
+    if request.param == "artemis":
+        pytest.importorskip("proton", reason="Build it with: scripts/install.sh proton")
+
     for server in serve(request, request.param):
-        yield request.param, server.url
+        yield request.param, server
 
 
 async def test_limits_that_a_system_lacks_are_refused_by_name(system):
-    name, url = system
-    async with oms.connect(url, emulate="all") as mq:
+    name, server = system
+    async with oms.connect(server.url, server.attributes, emulate="all") as mq:
         manager = mq.resource_manager()
         await manager.create_queue("unlimited", max_backlog=None, max_backlog_bytes=None)
 
