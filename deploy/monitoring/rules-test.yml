@@ -210,6 +210,21 @@ tests:
           - {labels: '{alertname="OmsNamespaceNearlyFull"}', value: 1}
           - {labels: '{alertname="OmsNamespaceFull"}', value: 1}
 
+  - name: a user at its quotas
+    interval: 1m
+    input_series:
+      - series: 'oms_quota_refusals_total{quota="rate"}'
+        values: '0+3x10'
+      - series: 'oms_quota_refusals_total{quota="stored_bytes"}'
+        values: '0+3x10'
+      - series: 'oms_quota_refusals_total{quota="connections"}'
+        values: '7x10'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="OmsQuotaRefuses"}', value: 1}
+
   - name: a healthy server
     interval: 1m
     input_series:

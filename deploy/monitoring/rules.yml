@@ -118,6 +118,13 @@ groups:
           summary: "The namespace {{ $labels.oms_namespace }} is full, and refuses messages"
           description: "Find its longest queue with `oms queue list`, or raise its limit."
 
+      - alert: OmsQuotaRefuses
+        expr: increase(oms_quota_refusals_total{quota!="rate"}[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A user of {{ $labels.instance }} is refused by the quota of {{ $labels.quota }}"
+          description: "The user's error names the limit. Have its work consumed or its connections closed, or raise the quota."
+
       - alert: OmsNamespaceNearlyFull
         expr: |
           oms_namespace_backlog_messages > 0.8 * oms_namespace_max_backlog_messages

@@ -13,10 +13,11 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from openmessaging.broker.books import holes_from
-from openmessaging.broker.queue import Partition, Queue, is_auxiliary
+from openmessaging.broker.queue import Partition, Queue
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.model.driver.settings import has_backlog_limits
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
+from openmessaging.model.queue_content import holds_work
 
 if TYPE_CHECKING:
     from openmessaging.broker.state import State
@@ -176,9 +177,17 @@ def refused_by(state: State, name: str) -> int:
 def counts_for_namespace(queue: Queue) -> bool:
     """Return whether a queue is part of its namespace's backlog.
 
-    Dead letters, the records of jobs and tables are not. Working off the namespace would not make them fewer.
+    Dead letters and the records of jobs are not, since working off the namespace would not make them fewer. Nor is a
+    log or a table without a consumer, such as the checkpoints and replies that consumers write in order to go on.
     """
-    return not is_auxiliary(queue.name) and not (queue.compact and not queue.groups)
+    if not holds_work(queue.name):
+        return False
+    if not queue.keeps_settled:
+        return True
+
+    if queue.topic is not None:  # Kafka's producers create such logs by themselves, and its consumers take no leases.
+        return not queue.compact or bool(queue.groups)
+    return any(group.has_leased or not group.is_bookmark() for group in queue.groups.values())
 
 
 def queues_of(state: State, namespace: str) -> Iterator[Queue]:
@@ -262,7 +271,7 @@ def _gauges_for(state: State, name: str, source: Queue | None) -> tuple[Gauge, .
     if queue is not None:
         gauges = queue.gauges
     else:
-        shared = None if is_auxiliary(name) else state.gauges.get(name.partition("://")[0])
+        shared = state.gauges.get(name.partition("://")[0]) if holds_work(name) else None
         gauges = () if shared is None else (shared,)
 
     if source is None:

@@ -14,10 +14,9 @@ from openmessaging.broker.books import Books
 from openmessaging.broker.kafka.transaction_index import TransactionIndex
 from openmessaging.broker.receiving import reserved
 from openmessaging.filters import compile_condition
-from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE, full_name
+from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.headers import DEFAULT_PRIORITY
-from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.model.kafka.batch import CONTROL
 from openmessaging.model.kafka.stored import transactional_header
 from openmessaging.model.limits import MAX_BATCH_BYTES
@@ -38,7 +37,6 @@ THINNED = 1 << 40
 for equality, so every release can follow it."""
 _MAX = float(1 << 62)
 """Largest setting, in seconds or bytes."""
-_JOB_TABLES = (STATES, NOTES, CANCELLATIONS)
 
 
 class Partition:
@@ -194,11 +192,6 @@ def _check_backlog_limits(config: QueueConfig | NamespaceConfig) -> None:
             raise bad_argument(f"{field}: {value!r} is less than 1 or too large", next_step=step, field=field)
 
 
-def is_auxiliary(name: str) -> bool:
-    """Return whether a queue holds dead letters or the records of jobs, which are what remains of finished work."""
-    return name.endswith((DEAD_LETTER_SUFFIX, *_JOB_TABLES))
-
-
 class Queue:
     """A queue, named `namespace://queue`.
 
@@ -257,8 +250,12 @@ class Queue:
     @property
     def is_kept_for_readers(self) -> bool:
         """Whether it is meant to be read without a group, so that its messages need not be waiting for one."""
-        is_log = self.topic is not None or self.config.get("retention") == "keep"
-        return is_log or self.compact or self.name.endswith(_JOB_TABLES)
+        return self.topic is not None or self.keeps_settled
+
+    @property
+    def keeps_settled(self) -> bool:
+        """Whether its messages stay when they are settled, as those of a log or a table do."""
+        return self.compact or self.config.get("retention") == "keep"
 
     def all_partitions(self) -> list[Partition]:
         """Return its partitions, including the hidden ones of delayed messages."""

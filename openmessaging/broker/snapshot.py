@@ -165,6 +165,7 @@ class _State(msgspec.Struct, array_like=True, gc=False):
 
 
 _STATE = Format(_State)
+_FIELDS_ALWAYS_WRITTEN = _State.__struct_fields__.index("throttles") + 1
 
 
 class Capture:
@@ -206,15 +207,17 @@ def _versioned(stored: _State) -> tuple[int, object]:
         return NEWEST_FORMAT, stored
 
     if stored.limits:
-        version, last_field = TASK_LIMIT_FORMAT, "limits"
+        version = TASK_LIMIT_FORMAT
     elif stored.kafka is not None:
-        version, last_field = TOPIC_FORMAT, "kafka"
+        version = TOPIC_FORMAT
     else:
-        version, last_field = THROTTLE_FORMAT if stored.throttles else FORMAT, "throttles"
+        version = THROTTLE_FORMAT if stored.throttles else FORMAT
 
     # Unused fields are left out, so that a state of an earlier release keeps its bytes: backups hold their digests.
-    length = stored.__struct_fields__.index("books" if stored.books is not None else last_field) + 1
-    return version, msgspec.structs.astuple(stored)[:length]
+    fields = list(msgspec.structs.astuple(stored))
+    while len(fields) > _FIELDS_ALWAYS_WRITTEN and not fields[-1]:
+        fields.pop()
+    return version, tuple(fields)
 
 
 def _unreadable(cause: Exception) -> OMSRuntimeException:
@@ -441,8 +444,8 @@ def _load(state: State, stored: _State) -> None:
         state.once.producers.update(stored.transactions.producers)
         state.once.keys.update((queue, PagedDict(keys)) for queue, keys in stored.transactions.keys)
 
-    for queue in state.queues.values():
-        if queue.gauges:  # Its priority partitions and delayed partitions were loaded after it.
+    if state.gauges:
+        for queue in state.queues.values():  # Their groups and further partitions were loaded after them.
             backlog.follow_queue(state, queue)
 
 

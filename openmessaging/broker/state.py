@@ -302,6 +302,7 @@ class State:
         queue = self.topics[operation.name] = self.queues_by_id[operation.queue_id]
         queue.topic = operation
         self.has_had_topics = True
+        backlog.follow_queue(self, queue)
 
     def _record_sequence(self, operation: ops.RecordSequence, now_ms: int) -> None:
         self.sequences.record(operation, now_ms)
@@ -445,10 +446,14 @@ class State:
     def add_lease(self, lease: HeldLease) -> None:
         """Register a lease."""
         self.leases[lease.id] = lease.cursor.leases[lease.id] = lease
-        lease.group.has_leased = True
         self.deadlines.push(lease.deadline_ms, lease.id)
         for at in range(0, len(lease.left), 2):
             lease.cursor.pending.add(lease.left[at], lease.left[at + 1])
+
+        group = lease.group
+        if not group.has_leased:
+            group.has_leased = True
+            backlog.follow_queue(self, group.queue)
 
     def _copy_for_snapshots(self, lease: HeldLease) -> None:
         """Copy a lease that is about to change, for the snapshots that are being encoded."""

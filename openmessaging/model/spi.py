@@ -810,6 +810,8 @@ class Backups(Protocol):
     async def read_backup(self, backup_id: int, base_position: int, at: int, size: int) -> bytes:
         """Read up to 4 MiB, from byte `at`, of the segment at `base_position` or of the state (`backup.STATE`).
 
+        A read at the position -3 returns nothing, and tells the store that the backup is complete.
+
         Raises `Code.BAD_PARAMETER` if the range is out of bounds or the backup has not been read for a minute.
         """
 

@@ -27,6 +27,7 @@ from openmessaging.endpoint.native.connection import Connection
 from openmessaging.endpoint.native.state import ClientInfo, ConnectionState
 from openmessaging.endpoint.process_limits import SocketBudget
 from openmessaging.endpoint.security import Security
+from openmessaging.endpoint.security.quotas import QUOTA_NAMES
 from openmessaging.endpoint.spi import Driver
 from openmessaging.endpoint.throttle import ReadThrottle
 from openmessaging.endpoint.timing import Timing
@@ -303,6 +304,12 @@ class Node:
         for use, expiry in self.security.expiries().items():
             expiries.add(expiry, {"use": use})
         yield expiries
+
+        refusals = Family("oms_quota_refusals_total", "counter", "Sends and connections that quotas have refused")
+        usages = self.security.usages.values()
+        for quota in QUOTA_NAMES:
+            refusals.add(sum(usage.refused[quota] for usage in usages), {"quota": quota})
+        yield refusals
 
         runner = self.driver.runner
         if runner is not None:

@@ -144,6 +144,30 @@ def test_a_table_is_no_backlog_of_its_namespace(client):
     client.send("a")
 
 
+def test_a_log_is_a_backlog_of_its_namespace_once_it_has_a_consumer(tmp_path):
+    with closing(open_client(tmp_path)) as client:
+        client.admin.update_namespace("default", {"max_backlog": 2})
+        client.admin.create_queue(OTHER, 1, {"retention": "keep"})
+        client.join("checkpoints", OTHER)
+        for body in "abcd":
+            client.send(body, queue=OTHER)
+        client.admin.seek_group(OTHER, "checkpoints", [1])
+        client.send("e", queue=OTHER)
+
+        client.receive(client.join(queue=OTHER), 1)
+        refusal(client.send, "f", queue=OTHER)
+
+    with closing(open_client(tmp_path)) as client:
+        refusal(client.send, "f", queue=OTHER)
+
+
+def test_a_full_namespace_takes_the_records_of_jobs_that_run_elsewhere(client):
+    client.admin.update_namespace("default", {"max_backlog": 1})
+    client.send("a")
+    for _ in range(2):
+        client.send("done", queue="default://tasks.default.job-states.external")
+
+
 def test_a_transaction_is_refused_only_if_it_settles_nothing(client):
     fill(client)
     client.send("in", queue=OTHER)

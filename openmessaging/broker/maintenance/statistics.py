@@ -6,7 +6,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from openmessaging.broker.queue import Queue, is_auxiliary
+from openmessaging.broker.queue import Queue
+from openmessaging.model.queue_content import holds_work
 
 
 class QueueTotals(msgspec.Struct, frozen=True, gc=False):
@@ -36,9 +37,7 @@ def totals(queues: Iterable[Queue]) -> list[QueueTotals]:
 
 def awaits_first_group(queue: Queue) -> bool:
     """Return whether a queue has no group, and keeps its messages for one. Logs, tables and dead letters need none."""
-    if queue.groups or queue.compact or queue.config.get("retention") == "keep":
-        return False
-    return not is_auxiliary(queue.name)
+    return not queue.groups and not queue.keeps_settled and holds_work(queue.name)
 
 
 def _totals(queue: Queue) -> QueueTotals:

@@ -10,15 +10,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from enum import StrEnum
 from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
 from openmessaging.endpoint.security.grants import Action
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
-from openmessaging.model.jobs.keys import SUFFIX
-from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
+from openmessaging.model.queue_content import Content, content_of
 from openmessaging.model.spi import OutgoingBatch
 
 if TYPE_CHECKING:
@@ -30,24 +28,7 @@ _UNCOMPACTED_BYTES = 64 << 20
 """What the notes may take beyond a quota. Deleted ones count until they are compacted, which no consumer can hasten."""
 
 type QuotaName = Literal["rate", "stored_bytes", "connections"]
-
-
-class Content(StrEnum):
-    """What a queue holds. Only work leaves it by being consumed."""
-
-    WORK = "work"
-    OUTCOMES = "job records and dead letters"
-    NOTES = "job notes"
-
-
-def content_of(queue: str) -> Content:
-    """Tell from a queue's name what it holds."""
-    name = queue.removesuffix(SUFFIX)
-    if name.endswith((STATES, ".dead-letter")):
-        return Content.OUTCOMES
-    if name.endswith((NOTES, CANCELLATIONS)):
-        return Content.NOTES
-    return Content.WORK
+QUOTA_NAMES: tuple[QuotaName, ...] = ("rate", "stored_bytes", "connections")
 
 
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -83,7 +64,7 @@ class Usage:
         """Bytes in its other queues. They limit only direct sends to those, and only if the user is no worker."""
         self.measured = False
         """Whether `stored` has been measured in the store that is served now."""
-        self.refused: dict[QuotaName, int] = {"rate": 0, "stored_bytes": 0, "connections": 0}
+        self.refused: dict[QuotaName, int] = dict.fromkeys(QUOTA_NAMES, 0)
         """The sends and connections that each quota has refused since the server started."""
         self.quota = quota
         self._messages = quota.messages_per_s or 0.0

@@ -26,12 +26,13 @@ from openmessaging.endpoint.security.guard import Guard, OpenResources, forbidde
 from openmessaging.endpoint.security.identity import Credentials, Disconnect, Identity
 from openmessaging.endpoint.security.issuer import LEEWAY, Issuer
 from openmessaging.endpoint.security.passwords import SignInThrottle, matches, token_id
-from openmessaging.endpoint.security.quotas import Content, Usage, content_of
+from openmessaging.endpoint.security.quotas import Usage
 from openmessaging.endpoint.security.tls import Authorities, Tls, expiries
 from openmessaging.endpoint.security.users import User, Users, read_users
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.driver.backup import USERS_FILE
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
+from openmessaging.model.queue_content import Content, content_of
 from openmessaging.transport.reloading import stamp
 
 logger = logging.getLogger("openmessaging.server")

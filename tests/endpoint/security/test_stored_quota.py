@@ -89,3 +89,13 @@ async def test_a_sender_cannot_store_without_limit_in_the_queues_that_do_not_cou
         refusal = await refusal_of(web.send(queue, b"more"))
         assert "Only workers" in refusal.next_step
         await web.send(QUEUE, b"work")
+
+
+async def test_refusals_are_a_metric(server):
+    async with oms.connect(server.url, server.key_of("web")) as web:
+        await web.send("tasks", LARGE)
+        await refusal_of(web.send("tasks", "refused"))
+
+    lines = server.run(server.node.metrics.text()).splitlines()
+    assert 'oms_quota_refusals_total{quota="stored_bytes"} 1' in lines
+    assert 'oms_quota_refusals_total{quota="rate"} 0' in lines
