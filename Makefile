@@ -75,7 +75,8 @@ dashboard: ## build the page at /ui/ (dashboard/) into the package; needs Node.j
 	@scripts/dashboard.sh
 
 pictures: venv dashboard ## the pictures of the dashboard in the documentation, taken by its tests
-	$(PY) -m pytest tests/dashboard -k pictures
+	$(PY) -m pytest tests/dashboard -k "pictures or (test_operating and serve)"
+	for name in failing capacity; do cp build/dashboard/$$name-serve.png docs/images/dashboard-$$name.png; done
 	for name in overview queue phone jobs; do cp build/dashboard/docs-$$name.png docs/images/dashboard-$$name.png; done
 
 demo: ## the main job: 20,000 real flights through a queue, the process killed halfway, nothing lost

@@ -1,4 +1,5 @@
 // The HTTP API, typed. One way in for everything, so that credentials, errors and cancelling are written once.
+import { followClock } from "./clock";
 import { authorization, link, refused, server } from "./session";
 
 const BASE = new URL("../v1/", new URL(".", location.href));
@@ -40,6 +41,7 @@ async function failure(response: Response): Promise<ApiError> {
 }
 
 async function ask(method: string, path: string, init: RequestInit = {}): Promise<Response> {
+  const began = performance.now();
   let response: Response;
   try {
     response = await fetch(new URL(path, BASE), { ...init, method, cache: "no-store", credentials: "same-origin", redirect: "manual" });
@@ -49,6 +51,7 @@ async function ask(method: string, path: string, init: RequestInit = {}): Promis
     throw new ApiError(0, null, "The server cannot be reached");
   }
   link.value = "live";
+  followClock(response, performance.now() - began);
   // A node that has just lost the leadership redirects, and so may a site whose login has ended.
   if (response.type === "opaqueredirect") throw new ApiError(307, null, "Another server answers now, or your login has ended; reload the page");
   if (!response.ok) throw await failure(response);

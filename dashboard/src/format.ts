@@ -1,4 +1,5 @@
 // Numbers, times and sizes as people read them. All of it is text: nothing here makes elements.
+import { serverNow } from "./clock";
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
@@ -72,7 +73,7 @@ export function time(ms: number): string {
   const date = new Date(ms);
   if (Number.isNaN(date.getTime())) return "beyond the calendar";
 
-  const near = Math.abs(Date.now() - ms) < 20 * 3_600_000;
+  const near = Math.abs(serverNow() - ms) < 20 * 3_600_000;
   return near ? clock.format(date) : `${day.format(date)}, ${clock.format(date)}`;
 }
 

@@ -1,6 +1,7 @@
 """Jobs, workers and schedules, in `oms dashboard` beside a running app."""
 
 import re
+import time
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import patch
 
@@ -122,6 +123,18 @@ def test_delayed_and_retrying_jobs_are_run_now(visit, shop):
         press(page, "Run 1 job now")
         expect(page.get_by_role("heading", name="Brought forward 1 job")).to_be_visible()
         until(lambda: shop.mail.handle(shop.ids["retrying"]).job().attempt == 2)
+
+
+def test_the_clock_of_the_browser_does_not_matter(visit, shop):
+    with visit("#/workers", http=shop.node.http) as page:
+        page.clock.set_system_time(time.time() + 7200)
+        follow(page, "All jobs")
+        expect(row(page, '"later"')).to_contain_text(re.compile(r"in (59 min|1 h).*Run now"))
+
+
+def test_an_address_that_was_cut_off_still_shows_a_page(visit, shop):
+    with visit("#/jobs/100%", http=shop.node.http, refused="404") as page:
+        expect(page.get_by_role("alert")).to_contain_text("the job 100% is unknown")
 
 
 def test_counts_charts_and_a_search(visit, shop):

@@ -3,6 +3,7 @@
 import re
 import threading
 from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
 
 import pytest
 
@@ -30,8 +31,9 @@ def node():
 
 @pytest.fixture(params=["serve", "postgresql", "redis"])
 def shop(request, visit, tmp_path):
-    """A shop with two slots. Its `open` yields the dashboard: that of `oms serve`, or else one in a Django site."""
+    """A shop with two slots. Its `open` returns the dashboard: that of `oms serve`, or else one in a Django site."""
     with ExitStack() as stack:
+        stack.enter_context(patch("socket.gethostname", return_value="worker-1"))
         if request.param == "serve":
             node = request.getfixturevalue("node")
             url, page_of = node.url, lambda: visit(http=node.http)
@@ -64,6 +66,7 @@ def test_a_task_is_seen_to_fail_before_its_attempts_run_out(shop):
     with shop.open() as page:
         follow(page, "Jobs")
         press(page, "Run now: shop.mail")
+        press(page, "Put away")
         until(handle.job, lambda job: (job.state, job.attempt) == ("retrying", 2))
 
         follow(page, "Tasks")

@@ -1,4 +1,5 @@
 // Who is connected by the native protocol, and whom the server calls.
+import { serverNow } from "../clock";
 import { bytes, plain, span } from "../format";
 import { Page, Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
@@ -10,7 +11,7 @@ const columns: Column<Connection>[] = [
   { name: "Client", show: (each) => each.client || <span class="muted">not introduced yet</span> },
   { name: "From", show: (each) => each.address || "Unix socket" },
   { name: "User", show: (each) => each.user },
-  { name: "For", number: true, show: (each) => span(Date.now() - each.sinceMs) },
+  { name: "For", number: true, show: (each) => span(serverNow() - each.sinceMs) },
   { name: "Consumes", wide: true, show: (each) => each.groups.map(([queue, group]) => `${plain(queue)} as ${group}`).join(", ") || "–" },
   { name: "Being stored", number: true, wide: true, show: (each) => bytes(each.storingBytes) },
   { name: "State", wide: true, show: (each) => (each.reads ? "" : <span class="tag warn">does not read</span>) },

@@ -1,5 +1,6 @@
 // Messages that are not due yet, and taking them back.
 import { change, path } from "../api";
+import { serverNow } from "../clock";
 import { brief, bytes, plain, several, span, time } from "../format";
 import { Failure, Page, Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
@@ -40,7 +41,7 @@ function Waits({ queue }: { queue: string }) {
     });
   const columns: Column<Delayed>[] = [
     { name: "Due", show: (message) => time(message.dueTimestamp) },
-    { name: "In", number: true, show: (message) => span(message.dueTimestamp - Date.now()) },
+    { name: "In", number: true, show: (message) => span(message.dueTimestamp - serverNow()) },
     { name: "Key", show: (message) => message.messageKey ?? <span class="muted">no key</span> },
     { name: "Size", number: true, wide: true, show: (message) => bytes(message.sizeBytes) },
     { name: "Message id", wide: true, show: (message) => <span class="mono">{message.messageId}</span> },

@@ -1,6 +1,7 @@
 // Failed or retrying jobs, grouped by task and error.
 import { useState } from "preact/hooks";
 import { get, query } from "../api";
+import { serverNow } from "../clock";
 import { count, span, sum } from "../format";
 import { Bulk, type BulkOrder, actionsFor } from "../parts/bulk";
 import { jobsWith, total, useCounts } from "../parts/job";
@@ -17,7 +18,7 @@ const TABS = [
 const SHOWN = 200;
 
 const keyOf = (group: ErrorGroup): string => `${group.task} ${group.error}`;
-const ago = (timestamp: number): string => `${span(Date.now() - timestamp)} ago`;
+const ago = (timestamp: number): string => `${span(serverNow() - timestamp)} ago`;
 
 /** The groups of the newest jobs. With `progress`, those of all: it is told how many have been read. */
 async function load(state: string, signal: AbortSignal, progress?: (jobs: number) => void): Promise<ErrorGroups> {

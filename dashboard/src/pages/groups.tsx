@@ -1,6 +1,7 @@
 // The consumer groups of a queue: how far behind they are, pausing, limiting, moving and deleting them.
 import { useState } from "preact/hooks";
 import { change, path } from "../api";
+import { serverNow } from "../clock";
 import { brief, limit, plain, several, span } from "../format";
 import { Confirm } from "../parts/confirm";
 import { Choice, Input } from "../parts/field";
@@ -11,7 +12,7 @@ import { server } from "../session";
 import type { Group } from "../types";
 import { type Loaded, useAction } from "../use";
 
-const age = (group: Group): string => (group.oldestTimestamp === null ? "–" : span(Date.now() - group.oldestTimestamp));
+const age = (group: Group): string => (group.oldestTimestamp === null ? "–" : span(serverNow() - group.oldestTimestamp));
 
 function title({ name, paused, rateLimit }: Group) {
   return (

@@ -1,6 +1,7 @@
 // One job: its call, how far it is, and what each attempt did.
 import type { ComponentChildren } from "preact";
 import { getExact, path, query } from "../api";
+import { serverNow } from "../clock";
 import { duration, plain, span, time } from "../format";
 import { JobButtons, StateTag, shortId, titleOf, workflowOf } from "../parts/job";
 import { Facts, Traceback } from "../parts/message";
@@ -25,7 +26,7 @@ function Shown({ name, text }: { name: string; text: string }) {
 
 function length({ startedTimestamp: start, endedTimestamp: end, error }: Attempt): string {
   if (start === null) return "";
-  if (end === null) return error ? `at ${time(start)}` : `since ${time(start)}, for ${span(Date.now() - start)}`;
+  if (end === null) return error ? `at ${time(start)}` : `since ${time(start)}, for ${span(serverNow() - start)}`;
   return `at ${time(start)}, took ${duration(end - start)}`;
 }
 
@@ -53,7 +54,7 @@ function WaitingFor({ reasons }: { reasons: WaitReason[] }) {
       {reasons.map(({ text, untilTimestamp: until, job }, at) => (
         <p key={at}>
           <b>Waiting for</b> {text}
-          {until && `, until ${time(until)} (in ${span(until - Date.now())})`}{" "}
+          {until && `, until ${time(until)} (in ${span(until - serverNow())})`}{" "}
           {job && (
             <a class="mono" href={to("jobs", job.id) + query({ queue: job.queue })}>
               {shortId(job.id)}

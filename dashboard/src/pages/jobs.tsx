@@ -1,6 +1,7 @@
 // The jobs that match a filter, the newest first, and what can be done to several at once.
 import { useState } from "preact/hooks";
 import { get, query } from "../api";
+import { serverNow } from "../clock";
 import { count } from "../format";
 import { ACTIONS, type Action, Bulk, type BulkOrder, actionsFor } from "../parts/bulk";
 import { Input } from "../parts/field";
@@ -58,7 +59,7 @@ function FilterForm({ filter, tasks, apply }: { filter: JobFilter; tasks: string
 
 function Toolbar({ filter, matching, ticked, ask }: { filter: JobFilter; matching?: number; ticked: JobSummary[]; ask: (order: BulkOrder) => void }) {
   const forAll = actionsFor(filter.state);
-  const fits = (action: Action, job: JobSummary): boolean => action.states.includes(job.state) && (action !== ACTIONS.run || job.state === "retrying" || nextStart(job) > Date.now());
+  const fits = (action: Action, job: JobSummary): boolean => action.states.includes(job.state) && (action !== ACTIONS.run || job.state === "retrying" || nextStart(job) > serverNow());
   const forTicked = Object.values(ACTIONS).map((action) => ({ action, jobs: ticked.filter((job) => fits(action, job)) }));
   // Of the waiting jobs, only the delayed ones can be run now, and nobody has counted those.
   const totalFor = (action: Action): number | undefined => (action === ACTIONS.run && filter.state === "waiting" ? undefined : matching);

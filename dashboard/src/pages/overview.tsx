@@ -1,4 +1,5 @@
 // How the broker is doing, at a glance.
+import { serverNow } from "../clock";
 import { type Loaded, useData } from "../use";
 import { useLive } from "../live";
 import { brief, count, millis, plain, rate, span } from "../format";
@@ -15,7 +16,7 @@ const columns: Column<QueueRate>[] = [
   { name: "Queue", show: (each) => <a href={to("queues", each.name)}>{plain(each.name)}</a> },
   { name: "Stored/s", number: true, show: (each) => rate(each.stored) },
   { name: "Settled/s", number: true, show: (each) => rate(each.settled) },
-  { name: "Backlog", number: true, show: (each) => brief(each.lag) },
+  { name: "Not settled", number: true, show: (each) => brief(each.lag) },
   { name: "In flight", number: true, wide: true, show: (each) => brief(each.inFlight) },
 ];
 
@@ -23,7 +24,7 @@ const waiting: Column<Backlogged>[] = [
   { name: "Queue", show: (each) => <a href={to("queues", each.name)}>{plain(each.name)}</a> },
   { name: "Slowest group", wide: true, show: ({ slowest }) => slowest?.name ?? <span class="muted">no consumer yet</span> },
   { name: "Backlog", number: true, show: (each) => brief(each.unsettled) },
-  { name: "Oldest", number: true, show: ({ slowest }) => (slowest?.oldestTimestamp ? span(Date.now() - slowest.oldestTimestamp) : "–") },
+  { name: "Oldest", number: true, show: ({ slowest }) => (slowest?.oldestTimestamp ? span(serverNow() - slowest.oldestTimestamp) : "–") },
 ];
 
 function WaitingWork({ queues: { data, failure } }: { queues: Loaded<Backlogged[]> }) {
@@ -61,7 +62,7 @@ export function OverviewPage() {
   const limited = [...useNamespaces(queues.data), ...(queues.data ?? [])];
   const aside = data && (
     <span class="muted">
-      {data.version}, up {span(Date.now() - data.startedMs)}
+      {data.version}, up {span(serverNow() - data.startedMs)}
     </span>
   );
   return (
@@ -78,7 +79,7 @@ export function OverviewPage() {
         <Tile name="Stored" value={newest ? `${rate(newest.stored)}/s` : "–"} />
         <Tile name="Settled" value={newest ? `${rate(newest.settled)}/s` : "–"} />
         <Tile name="Send, p99" value={newest?.sendP99Ms != null ? millis(newest.sendP99Ms) : "–"} note={newest?.sendP50Ms != null ? `p50 ${millis(newest.sendP50Ms)}` : "no sends"} />
-        <Tile name="Backlog" value={data ? brief((newest ?? data).lag) : "–"} note={data ? `${brief((newest ?? data).inFlight)} in flight` : undefined} />
+        <Tile name="Not settled" value={data ? brief((newest ?? data).lag) : "–"} note={data ? `${brief((newest ?? data).inFlight)} in flight` : undefined} />
         <Tile name="Dead letters" value={data ? brief(data.deadLetters) : "–"} wrong={!!data?.deadLetters} />
         <Tile name="Queues" value={data ? count(data.queues) : "–"} note={data ? `${brief(data.messages)} messages` : undefined} />
         <Tile name="Delayed" value={data ? brief(data.delayed) : "–"} />

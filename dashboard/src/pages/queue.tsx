@@ -83,7 +83,7 @@ export function QueuePage({ name }: { name: string }) {
               <>
                 <Tile name="Stored" value={newest ? `${rate(newest.stored)}/s` : "–"} />
                 <Tile name="Settled" value={newest ? `${rate(newest.settled)}/s` : "–"} />
-                <Tile name="Backlog" value={newest ? brief(newest.lag) : "–"} note={newest ? `${brief(newest.inFlight)} in flight` : undefined} />
+                <Tile name="Not settled" value={newest ? brief(newest.lag) : "–"} note={newest ? `${brief(newest.inFlight)} in flight` : undefined} />
               </>
             )}
             {data.delayed > 0 && <Tile name="Delayed" value={brief(data.delayed)} />}

@@ -1,6 +1,7 @@
 // Schedules: when each sends next, running, pausing and deleting them.
 import { useState } from "preact/hooks";
 import { change, path } from "../api";
+import { serverNow } from "../clock";
 import { brief, plain, span, time } from "../format";
 import { Confirm } from "../parts/confirm";
 import { Failure, Page, Waiting } from "../parts/page";
@@ -23,7 +24,7 @@ function next({ paused, nextTimestamp }: Schedule) {
   if (nextTimestamp === null) return <span class="tag">finished</span>;
   return (
     <>
-      <span class="whole">in {span(nextTimestamp - Date.now())}</span> <span class="muted wide">({time(nextTimestamp)})</span>
+      <span class="whole">in {span(nextTimestamp - serverNow())}</span> <span class="muted wide">({time(nextTimestamp)})</span>
     </>
   );
 }

@@ -1,11 +1,12 @@
 // Who may do what. Changing that is for `oms user`, on the machine itself.
+import { serverNow } from "../clock";
 import { Page, Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
 import { time } from "../format";
 import type { Token, User, Users } from "../types";
 import { useData } from "../use";
 
-const expiry = (token: Token): string => (token.expiresMs === null ? "never expires" : token.expiresMs < Date.now() ? "expired" : `until ${time(token.expiresMs)}`);
+const expiry = (token: Token): string => (token.expiresMs === null ? "never expires" : token.expiresMs < serverNow() ? "expired" : `until ${time(token.expiresMs)}`);
 
 const columns: Column<User>[] = [
   { name: "User", show: (user) => (<>{user.name} {user.disabled && <span class="tag wrong">disabled</span>}</>) },

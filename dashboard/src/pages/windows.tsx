@@ -1,5 +1,6 @@
 // Window jobs, as their newest checkpoints show them.
 import { get, query } from "../api";
+import { serverNow } from "../clock";
 import { brief, plain, span, time } from "../format";
 import { Page, Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
@@ -32,7 +33,7 @@ function shape({ kind, sizeMs, everyMs, gapMs, calendarSize, calendarEvery, time
 function watermark({ watermarkMs }: WindowJob) {
   if (watermarkMs === null) return <span class="muted">none yet</span>;
   if (Number.isNaN(new Date(watermarkMs).getTime())) return <span class="muted">beyond the calendar</span>;
-  const behind = Date.now() - watermarkMs;
+  const behind = serverNow() - watermarkMs;
   return (
     <>
       <div>{time(watermarkMs)}</div>

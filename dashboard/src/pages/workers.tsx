@@ -1,5 +1,6 @@
 // Whether the workers suffice, and what each of them runs now.
 import { get } from "../api";
+import { serverNow } from "../clock";
 import { bytes, count, plain, span } from "../format";
 import { Capacity } from "../parts/capacity";
 import { JobLink } from "../parts/job";
@@ -30,7 +31,7 @@ function runningJobs({ running }: JobWorker) {
     <>
       {longest.map((job) => (
         <div key={job.id}>
-          <JobLink job={job} /> <span class="muted whole">for {span(Date.now() - job.sinceTimestamp)}</span>
+          <JobLink job={job} /> <span class="muted whole">for {span(serverNow() - job.sinceTimestamp)}</span>
         </div>
       ))}
       {running.length > SHOWN_JOBS && <span class="muted">and {count(running.length - SHOWN_JOBS)} more</span>}
@@ -52,7 +53,7 @@ const columns: Column<JobWorker>[] = [
   { name: "Runs now", show: runningJobs },
   { name: "Release", wide: true, show: ({ release }) => <span class="whole" title={release ?? undefined}>{release?.replace(/\.dev\d+\+g?/, " ") ?? "–"}</span> },
   { name: "Memory", number: true, wide: true, show: ({ memoryBytes }) => (memoryBytes ? bytes(memoryBytes) : "–") },
-  { name: "Last job", number: true, wide: true, show: ({ lastJobTimestamp: at }) => (at === null ? "–" : `${span(Date.now() - at)} ago`) },
+  { name: "Last job", number: true, wide: true, show: ({ lastJobTimestamp: at }) => (at === null ? "–" : `${span(serverNow() - at)} ago`) },
 ];
 
 async function load(signal: AbortSignal): Promise<JobWorkers> {

@@ -1,4 +1,5 @@
 // The tasks whose jobs fail, and since when. This counts attempts, so it does not wait for a job to run out of them.
+import { serverNow } from "../clock";
 import { span, time } from "../format";
 import type { TaskFailures } from "../types";
 import { jobsWith } from "./job";
@@ -14,7 +15,7 @@ function Since({ at, task }: { at: number; task: TaskFailures }) {
   return (
     <>
       since {time(at)}
-      {!task.complete && !followsSuccess && " or earlier"} <span class="muted whole">({span(Date.now() - at)})</span>
+      {!task.complete && !followsSuccess && " or earlier"} <span class="muted whole">({span(serverNow() - at)})</span>
     </>
   );
 }
@@ -37,7 +38,7 @@ function verdict(task: TaskFailures) {
   );
 }
 
-const ago = (at: number | null): string => (at === null ? "none kept" : `${span(Date.now() - at)} ago`);
+const ago = (at: number | null): string => (at === null ? "none kept" : `${span(serverNow() - at)} ago`);
 
 const columns: Column<TaskFailures>[] = [
   {

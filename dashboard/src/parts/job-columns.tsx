@@ -1,4 +1,5 @@
 // The columns of a table of jobs.
+import { serverNow } from "../clock";
 import { duration, plain, span, time } from "../format";
 import type { JobSummary } from "../types";
 import { JobButtons, JobLink, StateTag, WorkflowTag, nextStart, shortId } from "./job";
@@ -6,7 +7,7 @@ import type { Column } from "./table";
 
 function when(job: JobSummary) {
   const { state, sinceTimestamp } = job;
-  const now = Date.now();
+  const now = serverNow();
   const next = nextStart(job);
   const age = span(now - sinceTimestamp);
   const past = state === "waiting" ? `for ${age}` : `${age} ago`;
@@ -18,7 +19,7 @@ function when(job: JobSummary) {
 }
 
 function runTime(job: JobSummary): string {
-  if (job.state === "running") return span(Date.now() - job.sinceTimestamp);
+  if (job.state === "running") return span(serverNow() - job.sinceTimestamp);
   return job.runMs === null ? "" : duration(job.runMs);
 }
 

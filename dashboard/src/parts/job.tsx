@@ -1,6 +1,7 @@
 // What the pages of jobs share: the counts, a job's link, its state, and what can be done to it.
 import { useState } from "preact/hooks";
 import { change, path, query } from "../api";
+import { serverNow } from "../clock";
 import { plain, several, sum } from "../format";
 import { to } from "../router";
 import { server } from "../session";
@@ -75,7 +76,7 @@ export function JobButtons({ job, changed, deleted }: Props) {
   const [name, size] = [isWorkflow ? `the workflow of ${titleOf(job)}` : titleOf(job), deleted ? "" : "small"];
   const mayRetry = job.state === "failed" || Boolean(job.workflow?.failed);
   const mayCancel = ["waiting", "running", "retrying"].includes(job.state) || Boolean(job.workflow?.unfinished);
-  const mayRun = ["waiting", "retrying"].includes(job.state) && (nextStart(job) > Date.now() || (job.state === "retrying" && !job.retryTimestamp));
+  const mayRun = ["waiting", "retrying"].includes(job.state) && (nextStart(job) > serverNow() || (job.state === "retrying" && !job.retryTimestamp));
 
   const act = (method: "POST" | "DELETE", step: string[], said: string, then?: () => void) => (): void => {
     ask(null);

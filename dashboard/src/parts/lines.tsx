@@ -15,7 +15,7 @@ export function Throughput({ series }: { series: Series }) {
 
 export function Backlog({ series }: { series: Series }) {
   const lines = [
-    { label: "backlog", colour: "warn", values: series.lag },
+    { label: "all", colour: "warn", values: series.lag },
     { label: "in flight", colour: "extra", values: series.inFlight, dashed: true },
   ];
   return <Plot title="Messages not settled" times={seconds(series)} lines={lines} show={count} />;

@@ -84,6 +84,9 @@ async def _add_backlog(catalog: Catalog, queue: JobQueue, capacity: QueueCapacit
 
     capacity.ready = max(group.lag - group.in_flight - group.retrying, 0)
     capacity.paused = group.paused
+    if capacity.slots:  # A short job may end before it is listed as running, but it is in flight meanwhile.
+        capacity.used_slots = max(capacity.used_slots, min(group.in_flight, capacity.slots))
+
     if group.retrying and await are_workers_listed(catalog):  # Other systems do not tell when a retry is due.
         capacity.ready += await _count_due_retries(catalog, queue, group.retrying)
 
