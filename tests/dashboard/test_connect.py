@@ -46,6 +46,7 @@ def test_a_failed_pipeline_is_found_restarted_and_paused(visit, broker, client, 
     client.put(f"{PIPELINES}/orders", json=failing(tmp_path / "password")).raise_for_status()
     with working(broker.url):
         reaches("FAILED")
+        assert "pipelines" not in page.request.get(f"{broker.http}/v1/dashboard/empty-pages").json()["pages"]
         expect(page.get_by_role("table", name="Pipelines").get_by_role("row").nth(1)).to_contain_text("ordersfailed")
         expect(page.get_by_role("table", name="Workers")).to_contain_text("worker-1")
         check_layout(page, "pipelines")
@@ -68,13 +69,14 @@ def test_a_failed_pipeline_is_found_restarted_and_paused(visit, broker, client, 
         reaches("RUNNING")
 
 
-def test_the_versions_of_a_schema(visit, client):
+def test_the_versions_of_a_schema(visit, broker, client):
     page = visit("#/schemas")
     expect(page.get_by_text("There is no schema yet")).to_be_visible()
     fields = [{"name": "origin", "type": "string"}, {"name": "delay", "type": "int", "default": 0}]
     for count in (1, 2):
         schema = json.dumps({"type": "record", "name": "Flight", "fields": fields[:count]})
         client.post("/subjects/flights-value/versions", json={"schema": schema}).raise_for_status()
+    assert "schemas" not in page.request.get(f"{broker.http}/v1/dashboard/empty-pages").json()["pages"]
     page.reload()
     page.get_by_role("link", name="flights-value").click()
     expect(page.get_by_role("region", name="Definition")).to_contain_text('"name": "delay"')

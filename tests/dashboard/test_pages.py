@@ -214,7 +214,7 @@ def test_a_group_is_paused_limited_and_resumed(visit, broker):
         mq.create_pull_consumer("mails", group="sender").start()
         manager = mq.resource_manager()
         page = visit("#/queues/default%3A%2F%2Fmails", refused=400, width=390)
-        row = page.get_by_role("rowheader")
+        row = page.get_by_role("region", name="Groups of").get_by_role("rowheader")
         page.get_by_role("button", name="Pause sender").click()
         expect(row).to_have_text("sender paused")
         assert manager.describe_group("mails", "sender").paused

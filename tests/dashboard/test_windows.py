@@ -28,7 +28,8 @@ def test_window_jobs_are_shown(visit):
             mq.send(queue, b"{}")
         for name, job in jobs.items():
             mq.send(f"window.{name}", msgspec.json.encode(job))
-        page = visit("#/windows", http=node.http)
+        page = visit(http=node.http)
+        page.get_by_role("link", name="Data", exact=True).click()  # The group appears with its first page.
         rows = page.get_by_role("table", name="Window jobs").get_by_role("row")
         expect(rows.nth(1)).to_contain_text(re.compile(r"tumbling, 1\smin.*\d\d:\d\d:\d\d2 h.* behind529421stopped"))
         expect(rows.nth(2)).to_contain_text("hopping, 90 s every 500 ms")
