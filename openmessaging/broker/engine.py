@@ -152,8 +152,10 @@ class Engine(State):
         if self.gauges:
             backlog.check_room(self, self.contents, queue, messages, source)
 
-    def decide_send(self, now_ms: int, batches: Sequence[OutgoingBatch]) -> Entry:
+    def decide_send(self, now_ms: int, batches: Sequence[OutgoingBatch], *, is_new: bool = True) -> Entry:
         """Give batches their places in one entry, and create their queues on first use.
+
+        Without `is_new`, they follow from accepted work, and a full queue takes them too.
 
         Raises:
             OMSDestinationException: The namespace does not exist, or the queue does not and `auto_create` is off.
@@ -162,7 +164,8 @@ class Engine(State):
         """
         draft = Draft(self, self.limits, now_ms)
         for outgoing in batches:
-            self.check_room(outgoing.destination, outgoing.batch.count)
+            if is_new:
+                self.check_room(outgoing.destination, outgoing.batch.count)
             draft.send(outgoing)
         return draft.entry()
 

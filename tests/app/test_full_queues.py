@@ -122,3 +122,35 @@ async def test_a_cron_run_that_is_done_does_not_fail_for_its_full_queue(tmp_path
 
     assert set(runs) == {1}
     assert "failed" not in caplog.text
+
+
+async def test_a_workflow_that_is_sent_in_parts_is_taken_whole_or_not_at_all(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("openmessaging.tasks.store.broker.MAX_ENTRY_BYTES", 2_000)
+    app, double = shop(str(tmp_path))
+    async with oms.connect(str(tmp_path)) as mq, app.sending():
+        await mq.resource_manager().create_queue("tasks", max_backlog=3)
+
+        await oms.jobs.group([double.step(n) for n in range(20)]).then(double).aenqueue()
+        with pytest.raises(OMSRuntimeException, match="is full"):
+            await oms.jobs.group([double.step(n) for n in range(20)]).then(double).aenqueue()
+
+        assert (await mq.resource_manager().describe_queue("tasks")).counts.accepted == 20
+
+
+async def test_the_cancellation_of_a_member_lets_its_group_go_on_in_a_full_queue(tmp_path) -> None:
+    app, double = shop(str(tmp_path))
+
+    @app.task
+    async def count(outcomes: list) -> int:
+        return len(outcomes)
+
+    async with oms.connect(str(tmp_path)) as mq:
+        async with app.sending():
+            member = double.using(job_id="member").step(1)
+            handle = await oms.jobs.group([member], despite_failures=True).then(count).aenqueue()
+            await double.using(delay=3_600).aenqueue(2)
+            await mq.resource_manager().update_queue("tasks", max_backlog=1)
+            assert await app.cancel_job("member")
+
+        async with app:
+            assert await handle.aresult(PATIENCE) == 1

@@ -39,6 +39,12 @@ PATIENT = {"OPERATION_TIMEOUT": int(PATIENCE * 1000)}
 since_second = pytest.mark.parametrize("then", since(SECOND), indirect=True)
 older_ones_at_night = pytest.mark.parametrize("then", since(SECOND, costly=True), indirect=True)
 
+ADDED_IN_SIXTH = [
+    # 0.5.0 ignores these, and refuses the others: see `tests/broker/test_backlog_limits.py`.
+    *("Settle.reason", "Skip.reason", "Seek.reason", "Trim.reason", "Leave.reason", "_State.books"),
+    *("UpdateNamespace", "_State.namespace_configs", "QueueConfig.max_backlog", "QueueConfig.max_backlog_bytes"),
+]
+"""Structs and fields that a store keeps and 0.5.0 does not know."""
 ADDED_IN_FIFTH = [
     *("Lease.holder", "Select.holder", "_Lease.holder"),  # 0.4.0 ignores these, as tested below
     *("PutLimits", "CountStarts", "RefundStarts", "_State.limits"),  # these raise the format
@@ -63,10 +69,10 @@ def test_a_store_keeps_the_shapes_of_the_releases() -> None:
         return json.loads(run(sources, str(Path(__file__).with_name("stored_shapes.py")), *without))
 
     first, second, third, fourth, fifth = (shapes(released(commit)) for commit in (FIRST, SECOND, THIRD, FOURTH, FIFTH))
-    assert shapes(ROOT) == fifth
-    assert shapes(ROOT, *ADDED_IN_FIFTH) == fourth
-    assert shapes(ROOT, *ADDED_IN_FIFTH, *ADDED_IN_FOURTH) == third
-    assert shapes(ROOT, *ADDED_IN_FIFTH, *ADDED_IN_FOURTH, *ADDED_IN_THIRD) == second
+    assert shapes(ROOT, *ADDED_IN_SIXTH) == fifth
+    assert shapes(ROOT, *ADDED_IN_SIXTH, *ADDED_IN_FIFTH) == fourth
+    assert shapes(ROOT, *ADDED_IN_SIXTH, *ADDED_IN_FIFTH, *ADDED_IN_FOURTH) == third
+    assert shapes(ROOT, *ADDED_IN_SIXTH, *ADDED_IN_FIFTH, *ADDED_IN_FOURTH, *ADDED_IN_THIRD) == second
     if second["shapes"] != first["shapes"]:
         assert all(new > old for new, old in zip(second["formats"], first["formats"], strict=True))
 

@@ -310,7 +310,7 @@ class JobService:
         self, queue: str, group: str, batches: list[OutgoingBatch], conditions: JobConditions
     ) -> str | None:
         if not conditions.ids and not conditions.unique_key:
-            await self._commit(lambda: bool(batches and self._runner.stage_send_locked(batches)))
+            await self._commit(partial(self._stage_send_locked, batches, conditions.is_follow_up))
             return None
 
         # A job id must also be free in the other queues of the conditions, as far as they exist.
@@ -320,6 +320,16 @@ class JobService:
 
         decide = partial(changes.enqueue, self._runner, batches, conditions)
         return await self._query_once_unlocked(queue, group, decide, others)
+
+    def _stage_send_locked(self, batches: list[OutgoingBatch], is_follow_up: bool) -> bool:
+        if not batches:
+            return False
+
+        if is_follow_up:
+            self._runner.stage_sent_locked(lambda engine, now_ms: engine.decide_send(now_ms, batches, is_new=False))
+        else:
+            self._runner.stage_send_locked(batches)
+        return True
 
     async def _query_once_unlocked[T](
         self, queue: str, group: str, decide: Callable[..., T], others: Sequence[str] = ()

@@ -42,6 +42,10 @@ class JobConditions(msgspec.Struct, frozen=True, omit_defaults=True):
     queues: list[str] = []
     newest_call: bytes = b""
     """If a job holds the unique key, this replaces its call."""
+    is_follow_up: bool = False
+    """Whether the jobs continue a workflow that was accepted earlier, so that a full queue takes them too. It has no
+    effect together with the other conditions.
+    """
 
 
 class FinishedJob(msgspec.Struct, frozen=True):

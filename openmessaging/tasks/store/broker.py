@@ -46,6 +46,7 @@ from openmessaging.model.jobs.types import (
 )
 from openmessaging.model.limits import MAX_ENTRY_BYTES
 from openmessaging.model.message import Message, partition_of_key
+from openmessaging.model.queue_content import holds_work
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.direct import call_direct, send_direct
 from openmessaging.runtime.positions import messages_of
@@ -76,6 +77,7 @@ _PAUSE = 1.0
 _REMEMBERED_GROUPS = 256
 _WITHDRAWAL_BYTES = 1 << 20
 """A call takes no further withdrawal once the batches of the others are this large, so that it fits a frame."""
+_FOLLOW_UP = JobConditions(is_follow_up=True)
 _FILL = 0.9
 """The share of the largest send that an enqueue fills. The rest is left for headers, and for what interceptors add."""
 
@@ -149,7 +151,8 @@ class BrokerJobStore(QueueJobStore):
     async def enqueue(self, queue: JobQueue, changes: Changes, conditions: JobConditions) -> str | None:
         """See `JobStore.enqueue`. Without conditions this is a send, since the broker indexes whatever is sent."""
         if not conditions.unique_key and not conditions.ids:
-            await self._send_parts(self._parts_of(changes, await self._checked_messages(queue, changes)))
+            parts = self._parts_of(changes, await self._checked_messages(queue, changes))
+            await self._send_parts(queue, parts, is_accepted=changes.is_follow_up)
             return None
 
         for name in conditions.queues:
@@ -173,7 +176,7 @@ class BrokerJobStore(QueueJobStore):
                 packed.refuse(error(Code.DESTINATION_ALREADY_EXISTS, f"the job {holder} has the same unique key"))
 
         if holder is None:
-            await self._send_parts(later_parts)
+            await self._send_parts(queue, later_parts, is_accepted=_has_jobs(messages))
         return holder
 
     def _messages(self, queue: JobQueue, changes: Changes) -> list[Message]:
@@ -192,9 +195,19 @@ class BrokerJobStore(QueueJobStore):
             return [messages]
         return split_by_size(messages, self._max_part_bytes)
 
-    async def _send_parts(self, parts: list[list[Message]]) -> None:
+    async def _send_parts(self, queue: JobQueue, parts: list[list[Message]], *, is_accepted: bool) -> None:
+        """Send lists in order. Once a workflow has been accepted, a full queue must take the rest of it too."""
         for part in parts:
-            await send_in_order(self._producer, self._driver.capabilities, part)
+            try:
+                await send_in_order(self._producer, self._driver.capabilities, part)
+            except OMSRuntimeException as refusal:
+                if refusal.kind != ErrorKind.QUEUE_FULL or not is_accepted:
+                    raise
+                with await self._producer._pack(part) as packed:
+                    await self._broker.enqueue_jobs(queue.name, queue.group_name, packed.batches, _FOLLOW_UP)
+
+            if len(parts) > 1:
+                is_accepted = is_accepted or _has_jobs(part)
 
     def enqueue_directly(self, queue: JobQueue, changes: Changes) -> bool:
         """See `JobStore.enqueue_directly`."""
@@ -465,3 +478,7 @@ class BrokerJobStore(QueueJobStore):
 def _came_with_others(message: ReceivedMessage) -> bool:
     """Whether a job was claimed together with others that have not ended, and may well end with it."""
     return len(message.lease.pending) > 1
+
+
+def _has_jobs(messages: list[Message]) -> bool:
+    return any(holds_work(message.destination) for message in messages)

@@ -9,6 +9,8 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from openmessaging.model.errors import OMSDestinationException
 from openmessaging.model.jobs.call import GROUP, TaskCall, WorkflowPlace, read_call_or_empty
 from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions, NotePage
@@ -122,9 +124,9 @@ class JobAccess:
         return Workflow(self.tasks, self.full_name, now_ms())
 
     async def store_changes(self, queue: JobQueue, changes: Changes) -> None:
-        """Store changes that depend on no condition."""
+        """Store changes to existing workflows, which depend on no condition."""
         if changes:
-            await self.store.enqueue(queue, changes, JobConditions())
+            await self.store.enqueue(queue, replace(changes, is_follow_up=True), JobConditions())
 
     # ---- jobs --------------------------------------------------------------------------------------------------------
 
