@@ -74,7 +74,9 @@ export function JobButtons({ job, changed, deleted }: Props) {
 
   const isWorkflow = job.workflowId === job.id;
   const [name, size] = [isWorkflow ? `the workflow of ${titleOf(job)}` : titleOf(job), deleted ? "" : "small"];
-  const mayRetry = job.state === "failed" || Boolean(job.workflow?.failed);
+  // Of a dropped job only the reason is left, so there is nothing to retry or delete.
+  const hasFailed = job.state === "failed" && !job.error?.startsWith("it was dropped");
+  const mayRetry = hasFailed || Boolean(job.workflow?.failed);
   const mayCancel = ["waiting", "running", "retrying"].includes(job.state) || Boolean(job.workflow?.unfinished);
   const mayRun = ["waiting", "retrying"].includes(job.state) && (nextStart(job) > serverNow() || (job.state === "retrying" && !job.retryTimestamp));
 
@@ -110,7 +112,7 @@ export function JobButtons({ job, changed, deleted }: Props) {
           {isWorkflow ? "Retry the workflow" : "Retry"}
         </button>
       )}
-      {job.state === "failed" && deleted && (
+      {hasFailed && deleted && (
         <button type="button" class="danger" disabled={busy} onClick={() => ask("delete")}>
           Delete…
         </button>
