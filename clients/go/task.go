@@ -148,7 +148,7 @@ func (h *JobHandle) ID() string { return h.id }
 // JobStatus is the state of a job.
 type JobStatus struct {
 	// State is "waiting", "running", "retrying", "done", "failed" or "cancelled". It is "unknown" if the id is wrong,
-	// the job was purged, or its result is no longer kept.
+	// or the job is no longer kept.
 	State string
 	// Attempt is the number of the latest attempt, and 0 before the first.
 	Attempt int

@@ -14,7 +14,7 @@ from openmessaging.broker import backlog, books, holes
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import DeleteGroup, DeleteQueue, Entry, Retry, Seek, Throttle, Trim, needs_newest_format
 from openmessaging.broker.group import Cursor, Group
-from openmessaging.broker.jobs import purging
+from openmessaging.broker.jobs import dropping, purging
 from openmessaging.broker.jobs.queues import purge_tables
 from openmessaging.broker.maintenance.gil_yield import GilYield
 from openmessaging.broker.maintenance.statistics import QueueTotals, totals
@@ -142,8 +142,11 @@ class Admin(RouteAdmin):
 
         def decide(engine: Engine, now_ms: int) -> Entry:
             queue = engine.queue(name)
-            starts.update((each.id, each.start + each.holes) for each in queue.partitions)
-            starts.update((each.id, each.end - each.pending) for each in queue.delayed_partitions.values())
+            for partition in queue.partitions:
+                starts.setdefault(partition.id, partition.start + partition.holes)
+            for delayed in queue.delayed_partitions.values():
+                starts.setdefault(delayed.id, delayed.end - delayed.pending)
+
             entry = engine.decide_purge(now_ms, name)
             trims[:] = [operation for operation in entry.operations if isinstance(operation, Trim)]
             trims.extend(purge_tables(engine, name))
@@ -156,18 +159,20 @@ class Admin(RouteAdmin):
         # fallen due. It is durable now.
         whole = [Trim(trim.partition_id, ends[trim.partition_id], trim.reason) for trim in trims]
         if whole != trims:
-            self.runner.change(lambda _, now_ms: Entry(now_ms, whole))
+            dropping.apply(self.runner, lambda _, now_ms: Entry(now_ms, whole))
 
         self._after_purge(whole)
         return sum(trim.start - starts[trim.partition_id] for trim in whole if trim.partition_id in starts)
 
     def _change_ending_leases(self, decide: _Decide, change: Callable[[_Decide], None] | None = None) -> None:
-        """Apply a purge, a seek or a deletion. If it would end many leases, they are first ended in batches.
+        """Apply a purge, a seek or a deletion. If it would drop many jobs or end many leases, that is done in steps.
 
-        Their messages stay invisible until the deadline, so a crash in between loses none and counts no attempt.
-        Each step is applied with `change`, by default the runner's.
+        The messages of those leases stay invisible until the deadline, so a crash in between loses none and counts no
+        attempt. Each step is applied with `change`, by default `dropping.apply`.
         """
-        change = change or self.runner.change
+        dropping.take_steps(self.runner, decide)
+
+        change = change or partial(dropping.apply, self.runner)
         is_done = False
 
         def decide_step(engine: Engine, now_ms: int) -> Entry:
@@ -300,7 +305,7 @@ class Admin(RouteAdmin):
             done.append(entry is not None)
             return entry
 
-        self.runner.change(decided)
+        dropping.apply(self.runner, decided)  # A delayed message that is cancelled may be a job.
         return done[0]
 
     # ---- schedules -----------------------------------------------------------------------------------------------

@@ -33,6 +33,7 @@ from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import HELD_IN_MEMORY, AnyOperation, Entry, Lease, Retry, Settle, encode, encode_before
 from openmessaging.broker.fast_path import Attach, FastPath
 from openmessaging.broker.group import Group
+from openmessaging.broker.jobs import dropping
 from openmessaging.broker.jobs.first_attempts import FirstAttempts
 from openmessaging.broker.jobs.waiters import JobWaiters
 from openmessaging.broker.maintenance.counters import GroupCounters
@@ -609,7 +610,10 @@ class Runner:
                 return []
 
             leases[:] = entry.leases()
-            self.stage_locked(entry)
+            if len(entry.operations) == 1 and entry.operations[0].__class__ is Lease:
+                self.stage_locked(entry)
+            else:  # It may pass over messages that have expired or miss a filter.
+                dropping.stage_locked(self, entry)
             if group.id in self.receivers.waiting and group.may_have_more():
                 self._wake_first_receiver(group, now_ms)
             if not leases:

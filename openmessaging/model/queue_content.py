@@ -6,7 +6,7 @@ from enum import StrEnum
 
 from openmessaging.model.destination import DEAD_LETTER_SUFFIX
 from openmessaging.model.jobs.keys import SUFFIX
-from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
+from openmessaging.model.jobs.records import CANCELLATIONS, DROPS, NOTES, STATES
 
 
 class Content(StrEnum):
@@ -20,7 +20,7 @@ class Content(StrEnum):
 def content_of(queue: str) -> Content:
     """Tell from a queue's name what it holds."""
     name = queue.removesuffix(SUFFIX)
-    if name.endswith((STATES, DEAD_LETTER_SUFFIX)):
+    if name.endswith((STATES, DROPS, DEAD_LETTER_SUFFIX)):
         return Content.OUTCOMES
     if name.endswith((NOTES, CANCELLATIONS)):
         return Content.NOTES

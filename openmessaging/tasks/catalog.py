@@ -21,6 +21,7 @@ from openmessaging.model.errors import (
 )
 from openmessaging.model.formats.codec import JsonCodec
 from openmessaging.model.jobs.call import GROUP, read_call_or_empty
+from openmessaging.model.jobs.drops import is_dropped
 from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.types import (
     ENDED,
@@ -199,7 +200,8 @@ class Catalog:
         """
         store = await self.store()
         for candidate in await self.queues(queue, group, job_id):
-            if candidate.group is None and await store.get([candidate], job_id):
+            found = await store.get([candidate], job_id) if candidate.group is None else {}
+            if not all(map(is_dropped, found.values())):
                 await self.with_group(candidate, group)
 
         queues = await self.queues(queue, group, job_id)
@@ -211,6 +213,9 @@ class Catalog:
 
         Raises as `JobControl.retry` and `require_whole_workflow`.
         """
+        if queue.group is None:  # No worker has run, so a job there can only have been dropped.
+            return 0
+
         await self.require_whole_workflow([queue], job_id)
         control = await self.client.control(queue)
         return await control.retry(job_id)

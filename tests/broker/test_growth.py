@@ -95,6 +95,7 @@ def merged_timers(client, count):
 def purged_delayed_messages(client, count):
     send_delayed(client, count, 60)
     send_delayed(client, count, DAY)
+    client.runner.indexes.drain()
     yield lambda: client.admin.purge_queue(QUEUE)
     yield lambda: tick(client)
     client.runner.clock.advance(60)

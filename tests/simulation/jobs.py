@@ -1,6 +1,6 @@
 """Simulation of jobs, on one node for even seeds and on a cluster of three for odd ones.
 
-Senders and workers act at random, between crashes, restarts, changes of leader, expiring leases and purges. Lookups,
+Senders and workers act at random, between crashes, restarts, changes of leader, expiring leases and drops. Lookups,
 lists, counts and every answer must agree with a small model. The log is on a simulated disk, and the index in real
 files, so that a checkpoint can outlive entries that the log loses.
 
@@ -17,10 +17,17 @@ from dataclasses import dataclass
 from tempfile import TemporaryDirectory
 from unittest import mock
 
-from openmessaging.broker.jobs import index, indexer
+import msgspec
+import pytest
+
+from openmessaging.broker.jobs import dropping, index, indexer
+from openmessaging.broker.kafka import trimming
 from openmessaging.broker.limits import lanes
 from openmessaging.broker.store import StoreOptions, open_store
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.jobs.call import TaskCall
+from openmessaging.model.jobs.drops import dropped_job
 from openmessaging.model.jobs.records import waiting_key
 from openmessaging.model.jobs.types import JobClaim, JobOutcome, JobState, TaskLimit
 from openmessaging.simulation.clock import SimulatedClock
@@ -49,11 +56,15 @@ class Job:
     customer: str | None = None
     """The key of its limit."""
     is_delayed: bool = False
+    is_pending: bool = False
+    """Whether it is a step that has only a note."""
     claim: JobClaim | None = None
     attempts: int = 0
     is_cancelled: bool = False
     age: int = 0
     """Seconds since its last attempt ended."""
+    drop: str | None = None
+    """Why its message was taken away."""
 
     @property
     def shown(self) -> str:
@@ -86,6 +97,7 @@ class JobsRun:
             TemporaryDirectory() as root,
             mock.patch.object(index, "_directory_of", lambda log: f"{root}/{id(log.disk)}"),
             mock.patch.object(indexer, "STEP", self.random.choice((7, 250))),
+            mock.patch.object(dropping, "STEP", self.random.choice((5, 500))),
             mock.patch.object(lanes, "STEP", self.random.choice((3, 1_000))),
         ):
             try:
@@ -103,7 +115,7 @@ class JobsRun:
 
         actions = [self._send, self._start, self._finish] * 8 + [self._send_unique, self._look_up, self._maintain] * 3
         actions += [self._send_steps, self._cancel, self._retry_or_delete, self._check_all] * 2
-        actions += [self._pass_time, self._crash, self._restart, self._purge]
+        actions += [self._pass_time, self._crash, self._restart, self._purge, self._trim, self._seek]
         if self.has_limits:
             actions += [self._declare_limit, self._check_usage, self._skip] * 2 + [self._wait_for_starts]
         for _ in range(250):
@@ -128,19 +140,20 @@ class JobsRun:
         await self.jobs.send(job.id, key=job.customer, **headers)
 
     async def _send_steps(self) -> None:
-        job = self._new(then=self._new().id)
+        job = self._new(then=self._new(is_pending=True).id)
         await self.jobs.driver.send([self.jobs.note(waiting_key(job.then)), self.jobs.batch(call(job.id))])
 
     async def _send_unique(self) -> None:
         key = self.random.choice("xy")
-        locked = [job for job in self.model.values() if job.key == key]
-        holder = next((job.id for job in locked if job.state in LIVE and not job.is_cancelled), None)
+        holder = self._holder_of(key)
         assert await self.jobs.send_unique(f"job-{len(self.model)}", key) == holder, "a key has the wrong holder"
 
         if holder is None:
-            for job in locked:
-                job.key = None
             self._new(key=key)
+
+    def _holder_of(self, key: str) -> str | None:
+        live = [job for job in self.model.values() if job.state in LIVE and not job.is_cancelled]
+        return next((job.id for job in live if job.key == key), None)
 
     async def _start(self) -> None:
         claims = await self.jobs.claim(self.random.randint(1, 3))
@@ -178,13 +191,16 @@ class JobsRun:
         if outcome is client.DONE:
             batches.append(self.jobs.note(waiting_key(job.id), b""))
             if job.then:
-                batches.append(self.jobs.batch(call(job.then)))
+                body = msgspec.json.encode(TaskCall(notes=[waiting_key(job.then)]))
+                batches.append(self.jobs.batch(call(job.then, body=body)))
 
         status = await self.jobs.finish(claim, outcome, *batches)
         assert status == ("held" if claim == job.claim else "lost"), "a claim is misjudged"
         if status == "held":
             job.state = outcome.state.value
             job.claim = None
+            if outcome is client.DONE and job.then:
+                self.model[job.then].is_pending = False
             if outcome is client.GIVEN_BACK:
                 job.attempts -= 1
 
@@ -197,6 +213,11 @@ class JobsRun:
         job = self.random.choice([self._recent(), *(each for each in self.model.values() if each.shown == "failed")])
         has_letter = job.shown == job.state == "failed"
         retries = self.random.random() < 0.6
+        if retries and has_letter and job.key and self._holder_of(job.key):
+            with pytest.raises(OMSRuntimeException, match="is unique"):
+                await self.jobs.driver.retry_job(QUEUE, GROUP, job.id)
+            return
+
         if retries:
             assert await self.jobs.driver.retry_job(QUEUE, GROUP, job.id) == has_letter
         else:
@@ -210,19 +231,46 @@ class JobsRun:
         self.store.flush()
         await self.jobs.driver.purge_queue(QUEUE)
         for job in self.model.values():
-            job.key = job.claim = job.then = None
+            job.claim = job.then = None
             if job.state in LIVE:
                 job.state = "unknown"
+                job.drop = DropReason.PURGED
+
+    async def _trim(self) -> None:
+        """Delete the messages that are due, as retention does."""
+        self.store.flush()
+        partitions = self.store.runner.engine.queue(QUEUE).partitions
+        trimming.trim(self.store.runner, {each: each.visible for each in partitions}, DropReason.RETENTION)
+        self._drop_queued(DropReason.RETENTION)
+
+    async def _seek(self) -> None:
+        await self._pass_time()  # A running job would read as such until its record lapses.
+        await self.jobs.driver.seek_group(QUEUE, GROUP, "latest")
+        self._drop_queued(DropReason.SKIPPED)
+
+    def _drop_queued(self, reason: str) -> None:
+        for job in self.model.values():
+            if job.state in LIVE and not job.is_delayed and not job.is_pending:
+                job.claim = None
+                job.state = "unknown"
+                job.drop = reason
 
     async def _look_up(self) -> None:
-        job = self._recent()
+        await self._check(self._recent())
+
+    async def _check(self, job: Job) -> None:
         found = await self.jobs.get(job.id)
         assert found.state == job.shown, f"{job} is {found.state}"
+        if job.shown == "unknown":
+            error = job.drop and dropped_job(job.id, None, job.drop, 0).error
+            assert found.error == error, f"{job} has the error {found.error}"
 
     async def _check_all(self) -> None:
         found = await self.jobs.states()
         for job in self.model.values():
             assert found.pop(job.id, "unknown") == job.shown, f"{job} is listed otherwise"
+            if job.shown == "unknown":
+                await self._check(job)
         assert not found
 
     # ---- limits ------------------------------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 import pytest
 
-from openmessaging.broker.jobs import attempts, changes, indexer
+from openmessaging.broker.jobs import attempts, changes, dropping, drops, indexer
 from openmessaging.broker.limits.lanes import Lanes
 from openmessaging.broker.limits.starts import RecentStarts
 from openmessaging.simulation.seeds import run_seed
@@ -22,6 +22,8 @@ def test_invariants_hold(seed):
         (attempts.Attempts, "_is_cancelled", lambda *_: False),
         (changes, "_settle_letters", lambda *_: None),
         (changes, "_free_key", lambda *_: None),
+        (drops, "add_lists", lambda *_: None),
+        (dropping, "_notes_of_end", lambda *_: []),
         (Lanes, "_has_place", lambda *_: True),
         (Lanes, "_schedule_opening", lambda *_: None),
         (RecentStarts, "refund", lambda *_: None),

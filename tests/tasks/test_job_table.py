@@ -190,6 +190,30 @@ async def test_a_purge_removes_delayed_jobs_steps_and_keys_but_no_result(url, qu
         shop.gate.set()
 
 
+@pytest.mark.parametrize("has_had_worker", [False, True])
+async def test_a_job_that_retention_deletes_says_so(url, queue, has_had_worker):
+    shop = shop_on(url, queue)
+    if has_had_worker:
+        await shop.app.run(once=True)
+
+    async with shop.app.sending():
+        handle = await shop.double.using(unique=True).aenqueue(1)
+        manager = shop.app.access_point.resource_manager()
+        await manager.update_queue(queue, retention_age=0.001)
+
+        async def job_after_a_send():  # Clients apply the retention of the queues that they use.
+            await shop.double.aenqueue(2)
+            return await handle.ajob()
+
+        job = await until_async(job_after_a_send, lambda job: job.ended)
+        assert (job.state, job.task) == ("failed", "double")
+        assert job.error == "it was dropped, because its queue had exceeded its retention by age or size"
+        assert (await shop.double.using(unique=True).aenqueue(1)).id != handle.id
+
+        await manager.delete_queue(queue)
+        assert (await catalog_of(shop.app).find(handle.id, None, None))[1].state == "unknown"
+
+
 async def test_no_row_outlives_its_time(url, queue):
     shop = shop_on(url, queue, keep_results=0.2)
     forgotten = shop.app.task(name="forgotten", keep_results=None, run_in="thread")(lambda: None)

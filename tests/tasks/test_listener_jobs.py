@@ -174,10 +174,15 @@ async def test_a_time_limit_is_a_failed_attempt(app):
         assert "longer than 200 s" in (await reaches(app, job_id, "failed")).error
 
 
-async def test_a_job_that_leaves_the_queue_unhandled_is_unknown(app):
+async def test_a_job_that_leaves_the_queue_unhandled_says_why_where_the_store_knows(app, each_job_store):
     @app.listener("jobs", keep_results=DAY, retry=TWICE)
     async def work() -> None:
         raise ValueError
+
+    async def assert_dropped(job_id, cause):
+        job = await app.job(job_id)
+        expected = ("failed", f"it was dropped, because {cause}") if each_job_store == "broker" else ("unknown", None)
+        assert (job.state, job.error) == expected
 
     async with TestApp(app) as test:
         manager = app.access_point.resource_manager()
@@ -185,13 +190,12 @@ async def test_a_job_that_leaves_the_queue_unhandled_is_unknown(app):
         await manager.pause_group("jobs", "default")
         lasting, brief = await start(app), await start(app, ttl=1)
         await test.advance(2)
-        assert [(await app.job(each)).state for each in (retrying, lasting, brief)] == [
-            "retrying",
-            "waiting",
-            "unknown",
-        ]
+        assert [(await app.job(each)).state for each in (retrying, lasting)] == ["retrying", "waiting"]
+        await assert_dropped(brief, "its message had expired")
+
         await manager.purge_queue("jobs")
-        assert {(await app.job(each)).state for each in (retrying, lasting)} == {"unknown"}
+        for each in (retrying, lasting):
+            await assert_dropped(each, "its queue was purged")
 
 
 async def test_a_job_that_is_cancelled_while_it_waits_never_runs(app):

@@ -145,7 +145,7 @@ async def test_a_heartbeat_stops_a_run_that_has_lost_its_lease():
         await test.advance(16)
 
         assert kitchen.events == ["start", True]
-        assert (await handle.ajob()).state == "unknown"
+        assert (await handle.ajob()).error == "it was dropped, because its queue was purged"
 
 
 @pytest.mark.parametrize("dish", ["soup", "burnt"])

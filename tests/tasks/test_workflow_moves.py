@@ -210,7 +210,7 @@ async def test_a_moved_job_sends_no_step_that_a_purge_of_the_old_queue_has_taken
 
         deploy.gate.set()
         assert await moved.aresult(PATIENCE) == 1
-        assert await state_of(handle, 0) == "unknown"
+        assert await state_of(handle, 0) == "dropped"
         assert deploy.reports == []
 
 

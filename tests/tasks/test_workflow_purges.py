@@ -72,7 +72,7 @@ async def test_jobs_that_are_purged_before_a_cancelled_step_do_not_count_as_done
 
 @pytest.mark.parametrize("first_fails", [False, True])
 @pytest.mark.parametrize("kind", ["job", "delayed job", "group"])
-async def test_a_purged_step_stays_unknown_and_does_not_run(press, prompt_reviews, kind, first_fails):
+async def test_a_purged_step_stays_dropped_and_does_not_run(press, prompt_reviews, kind, first_fails):
     step = press.report.using(delay=HOUR if kind == "delayed job" else None).step([])
     async with press.app.sending():
         handle = await press.page.step(1).then(group([step]) if kind == "group" else step).then(press.wrap).aenqueue()
@@ -89,7 +89,7 @@ async def test_a_purged_step_stays_unknown_and_does_not_run(press, prompt_review
             assert await handle.aretry() == 1
 
         assert await first.aresult(PATIENCE) == 1
-        assert await state_of(second, 0) == "unknown"
+        assert await state_of(second, 0) == "dropped"
         assert await state_of(handle) == "cancelled"
         assert counts(await handle.aworkflow()) == (1, 0, 2, 0)
         assert await (await press.report.aenqueue("later")).aresult(PATIENCE) == "sent"
@@ -574,7 +574,7 @@ async def test_a_purge_succeeds_if_the_records_are_too_large_to_keep(tmp_path, m
         waiting = await press.report.aenqueue([])
         await press.purge(press.mails)
 
-        assert await state_of(waiting, 0) == "unknown"
+        assert await state_of(waiting, 0) == "dropped"
         assert await handle.aworkflow() is None
         assert "too large to keep" in caplog.text
 
@@ -674,7 +674,7 @@ async def test_a_cancelled_step_does_not_run_after_a_purge_of_its_queue(press, k
         assert press.reports == [2]
 
 
-async def test_a_job_that_is_purged_after_its_retry_is_unknown(press):
+async def test_a_job_that_is_purged_after_its_retry_is_dropped(press):
     press.broken = {1}
     async with press.app:
         handle = await press.page.aenqueue(1)
@@ -686,10 +686,10 @@ async def test_a_job_that_is_purged_after_its_retry_is_unknown(press):
         assert (retried.state, [each.error for each in retried.attempts]) == ("waiting", ["page 1 is broken"])
         await press.purge(press.queue)
 
-        assert await state_of(handle, 0) == "unknown"
+        assert await state_of(handle, 0) == "dropped"
 
 
-async def test_a_job_that_is_purged_after_a_redrive_is_unknown(press):
+async def test_a_job_that_is_purged_after_a_redrive_is_dropped(press):
     press.broken = {1}
     async with press.app:
         handle = await press.page.aenqueue(1)
@@ -700,7 +700,7 @@ async def test_a_job_that_is_purged_after_a_redrive_is_unknown(press):
         assert await state_of(handle, 0) == "waiting"
         await press.purge(press.queue)
 
-        assert await state_of(handle, 0) == "unknown"
+        assert await state_of(handle, 0) == "dropped"
 
 
 async def test_steps_that_are_purged_after_a_retry_do_not_show_their_earlier_failure(press):
@@ -714,7 +714,7 @@ async def test_steps_that_are_purged_after_a_retry_do_not_show_their_earlier_fai
         assert await state_of(handle, 0) == "waiting"
         await press.purge(press.queue)
 
-        assert await state_of(handle, 0) == "unknown"
+        assert await state_of(handle, 0) == "dropped"
 
 
 async def test_a_worker_finds_stranded_steps_that_nobody_asks_for(press, monkeypatch):

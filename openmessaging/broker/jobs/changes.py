@@ -13,6 +13,7 @@ from openmessaging.broker.draft import Draft, original
 from openmessaging.broker.entry import CreateGroup, Skip
 from openmessaging.broker.full_disk import Write
 from openmessaging.broker.jobs.checkpoints import delete_checkpoint
+from openmessaging.broker.jobs.drops import DropIndex, add_reuse
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.lookups import describe_job, list_notes, message_of
 from openmessaging.broker.jobs.queues import REDRIVE_GROUP, JobQueues, partition_for
@@ -210,6 +211,14 @@ def _free_id(draft: Draft, index: GroupIndex, job_id: str) -> None:
         if _is_fresh(index, taken_ms):
             raise KeyLocked
         index.queues.delete_note(draft, key)
+
+
+def reuse_ids(runner: Runner, queue_name: str, job_ids: Sequence[str], lists: DropIndex) -> None:
+    """Forget the dropped jobs whose ids are about to be used again. The new jobs may end without leaving a record."""
+    if reused := [job_id for job_id in job_ids if lists.find(job_id)]:
+        draft = Draft(runner.engine, runner.engine.limits, lists.now_ms)
+        add_reuse(draft, queue_name, reused)
+        runner.stage_locked(draft.entry())
 
 
 def _free_key(draft: Draft, index: GroupIndex, digest: str) -> IndexedJob | None:

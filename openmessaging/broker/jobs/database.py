@@ -55,6 +55,11 @@ CREATE INDEX IF NOT EXISTS by_key ON notes (owner, partition_id, key);
 CREATE INDEX IF NOT EXISTS by_subject ON notes (subject, position);
 CREATE INDEX IF NOT EXISTS by_position ON notes (owner, partition_id, position);
 
+CREATE TABLE IF NOT EXISTS drops (
+    owner, partition_id, position, id, PRIMARY KEY (owner, partition_id, position, id)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS by_dropped_id ON drops (id);
+
 CREATE TABLE IF NOT EXISTS subjects (subject INTEGER PRIMARY KEY, total);
 CREATE TRIGGER IF NOT EXISTS note_added AFTER INSERT ON notes BEGIN
     INSERT INTO subjects VALUES (new.subject, 1) ON CONFLICT (subject) DO UPDATE SET total = total + 1;
@@ -224,7 +229,8 @@ class Database:
 
     def drop_owner(self, owner: int, limit: int) -> int:
         """Delete some of an owner's rows, and return how many."""
-        return sum(self._drop(table, "owner = ?", owner, limit) for table in ("jobs", "deadlines", "notes"))
+        deleted = sum(self._drop(table, "owner = ?", owner, limit) for table in ("jobs", "deadlines", "notes"))
+        return deleted + self._delete_drops("owner = ?", owner, limit)
 
     # ---- notes -------------------------------------------------------------------------------------------------------
 
@@ -279,6 +285,29 @@ class Database:
         """The first offsets of a key's records from `start` on."""
         found = self._of_subject(owner, partition_id, key, start - 1, limit)
         return [offset for offset, found_key in found if found_key == key]
+
+    # ---- dropped jobs ------------------------------------------------------------------------------------------------
+
+    def add_drops(self, owner: int, partition_id: int, offset: int, ids: Iterable[str]) -> None:
+        """Store the offset of a list of dropped jobs under each of their ids."""
+        # A statement that cannot fail on a constraint needs no journal of the pages that it changes.
+        statement = "INSERT OR IGNORE INTO drops SELECT ?, ?, ?, value FROM json_each(?)"
+        self._change(statement, owner, partition_id, offset, _json(sorted(map(_digest, ids))))
+
+    def drops(self, owner: int, partition_id: int, job_id: str, limit: int) -> list[int]:
+        """The offsets of the newest lists that may have an id, the newest first."""
+        rows = "drops INDEXED BY by_dropped_id WHERE id = ? AND owner = ? AND partition_id = ?"
+        query = f"SELECT position AS data FROM {rows} ORDER BY position DESC LIMIT ?"
+        return sorted(self._rows(_NUMBERS, query, _digest(job_id), owner, partition_id, limit), reverse=True)
+
+    def delete_drops(self, owner: int, partition_id: int, end: int, limit: int) -> int:
+        """Delete some rows of the lists below an offset, and return how many."""
+        return self._delete_drops("owner = ? AND partition_id = ? AND position < ?", owner, partition_id, end, limit)
+
+    def _delete_drops(self, condition: str, *arguments: object) -> int:
+        key = "owner, partition_id, position, id"
+        some = f"SELECT {key} FROM drops WHERE {condition} LIMIT ?"
+        return self._change(f"DELETE FROM drops WHERE ({key}) IN ({some})", *arguments)
 
     # ---- statements --------------------------------------------------------------------------------------------------
 

@@ -17,15 +17,16 @@ import msgspec
 
 from openmessaging.broker.contents import StoredContents
 from openmessaging.broker.jobs.database import Database, DatabaseError
+from openmessaging.broker.jobs.drops import DropIndex
 from openmessaging.broker.jobs.indexer import STEP, Follower, GroupIndex, GroupProgress, Tail
-from openmessaging.broker.jobs.keys import KeyIndex, is_key_index, key_indexes
+from openmessaging.broker.jobs.keys import NO_GROUP, KeyIndex, is_key_index, key_indexes
 from openmessaging.broker.jobs.queues import DEFAULT_GROUP, JobQueues, groups_with_results
 from openmessaging.broker.jobs.reader import MessageReader
 from openmessaging.broker.queue import Queue
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.jobs.call import task_name_of
 from openmessaging.model.jobs.keys import INDEXED
-from openmessaging.model.jobs.records import NOTES, STATES
+from openmessaging.model.jobs.records import DROPS, NOTES, STATES
 from openmessaging.storage.interface import Storage
 from openmessaging.storage.log import Log
 from openmessaging.system import SystemDisk
@@ -167,7 +168,7 @@ class JobIndex:
 
         with self._engine_lock(), suppress(OMSRuntimeException):
             progress = [group.progress.tails for (name, _), group in list(self._groups.items()) if name == queue_name]
-            if not progress and not queue.groups and self._is_for_tasks(queue):  # The next round will find it.
+            if not progress and not queue.groups and self.is_for_tasks(queue):  # The next round will find it.
                 progress = [{}]
             return max((_unread(queue, tails) for tails in progress), default=0)
         return 0
@@ -207,20 +208,21 @@ class JobIndex:
         names = groups_with_results(self._state)
         covered = {queue for queue, _ in names}
         for queue in self._state.queues.values():
-            if not queue.groups and queue.name not in covered and self._is_for_tasks(queue):
+            if not queue.groups and queue.name not in covered and self.is_for_tasks(queue):
                 names.append((queue.name, DEFAULT_GROUP))
         return names
 
     def _wanted_groups(self, now_ms: int) -> list[tuple[str, str]]:
         names = self.groups_with_jobs() + key_indexes(self._state)
+        names += [(name, NO_GROUP) for name in self._state.queues if name.endswith(DROPS)]
         names += [name for name, group in self._groups.items() if now_ms - group.asked_ms < _UNASKED_MS]
         return list(dict.fromkeys(names))
 
-    def _is_for_tasks(self, queue: Queue) -> bool:
+    def is_for_tasks(self, queue: Queue) -> bool:
         """Whether the first message of a queue calls a task."""
         if queue.id in self._has_tasks:
             return self._has_tasks[queue.id]
-        if queue.compact or queue.name.endswith((STATES, NOTES, ".dead-letter", *INDEXED)):
+        if queue.compact or queue.name.endswith((STATES, NOTES, DROPS, ".dead-letter", *INDEXED)):
             return False
 
         for partition in (*queue.partitions, *queue.delayed_partitions.values()):
@@ -259,6 +261,8 @@ class JobIndex:
         group: Follower
         if is_key_index(progress.queue, progress.group):
             group = KeyIndex(progress, self._database, self._reader)
+        elif progress.group == NO_GROUP and progress.queue.endswith(DROPS):
+            group = DropIndex(progress, self._database, self._reader)
         else:
             group = GroupIndex(progress, self._database, self._reader, self._wake_waiters)
 

@@ -23,7 +23,7 @@ from openmessaging.model.jobs.records import STATES
 from openmessaging.model.spi import Delivery
 
 NO_GROUP = ""
-"""Stands for the group in the name of a `KeyIndex`, which follows one queue."""
+"""Stands for the group in the name of an index that follows only one queue."""
 _PAGE_MESSAGES = 250
 _PAGE_BYTES = 1 << 20
 """A page is read under the runner's lock, so it ends after that many messages, or begins no batch after these bytes."""

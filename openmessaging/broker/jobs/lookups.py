@@ -5,12 +5,15 @@ from __future__ import annotations
 import re
 
 from openmessaging.broker.jobs.database import LARGEST, sort_key
+from openmessaging.broker.jobs.drops import Drop, DropIndex, keep_of
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.queues import partition_for
-from openmessaging.broker.jobs.states import QUEUED, IndexedJob, Pointer, Status, is_in_queue
+from openmessaging.broker.jobs.states import QUEUED, IndexedJob, Pointer, Status, is_in_queue, still_unsettled
 from openmessaging.model import dead_letter
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.jobs.call import task_name_of
+from openmessaging.model.jobs.drops import dropped_job
 from openmessaging.model.jobs.operations import LARGEST_PAGE, NotePage, invalid_cursor
 from openmessaging.model.jobs.records import (
     add_history,
@@ -74,6 +77,53 @@ def describe_job(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecor
     if job.was_hastened:
         found.due_ms = job.due_ms
     return found
+
+
+def may_be_dropped(index: GroupIndex, found: tuple[IndexedJob, Status] | None) -> bool:
+    """Return whether a job could have been dropped, given what `GroupIndex.find` has returned for it."""
+    if found is None:
+        return True
+
+    job, status = found
+    if status.state is JobState.UNKNOWN:
+        has_ended = job.recorded is not None and job.recorded.state in ENDED
+        return not has_ended
+
+    # The messages of a deleted group stay for as long as other groups need them.
+    return status.state in QUEUED and index.queues.group is None
+
+
+def describe_drop(
+    index: GroupIndex, job_id: str, found: tuple[IndexedJob, Status] | None, lists: DropIndex | None
+) -> JobRecord | None:
+    """Describe a job for which `may_be_dropped` holds, if it was dropped."""
+    job, status = found or (None, None)
+    drop = lists.find(job_id, index.queues.group_name) if lists else None
+    if drop is not None and not _still_holds(index, drop, job, status):
+        drop = None
+    if drop is None and job is not None:
+        drop = _expiry_of(index, job)
+    return None if drop is None else dropped_job(job_id, *drop)
+
+
+def _still_holds(index: GroupIndex, drop: Drop, job: IndexedJob | None, status: Status | None) -> bool:
+    """Return whether a drop is the last thing that has happened to a job, and is still remembered."""
+    if index.now_ms >= drop.dropped_ms + keep_of(index.queues) * 1000:
+        return False
+    if job is not None and job.record is not None and job.record.stored_ms > drop.dropped_ms:
+        return False
+
+    if drop.reason == DropReason.GROUP_DELETED:  # A new group of that name may have run the job.
+        return index.queues.group is None
+    return status is None or status.state is JobState.UNKNOWN
+
+
+def _expiry_of(index: GroupIndex, job: IndexedJob) -> Drop | None:
+    """Return the drop of a job whose message has expired. It is only listed once its group comes to that message."""
+    times = [message.expires_ms for message in still_unsettled(job.messages, index.queues)]
+    if not times or not all(0 < each <= index.now_ms for each in times):
+        return None
+    return Drop(job.task, DropReason.EXPIRED, max(times))
 
 
 def list_jobs(index: GroupIndex, state: JobState | None, task: str | None, limit: int, before: str) -> JobPage:

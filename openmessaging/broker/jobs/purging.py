@@ -1,7 +1,7 @@
-"""Carries the records of watched workflows through a purge, and notes how many of their jobs it takes.
+"""What a purge does beyond `dropping.py`, because it trims the whole queues of notes and cancellations.
 
-A purge trims the whole queues of notes and cancellations. What outlasts it is appended again in the same entry, and
-`spec/tasks.md` says what that is. The index has to catch up first.
+It carries the records of watched workflows over in the same entry, and notes how many of their jobs it takes.
+`spec/tasks.md` says what is kept, and the index has to catch up first. It also lists the steps that have only a note.
 """
 
 from __future__ import annotations
@@ -18,16 +18,23 @@ from openmessaging.broker.draft import Draft
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, Trim
 from openmessaging.broker.full_disk import Write
+from openmessaging.broker.jobs import dropping
+from openmessaging.broker.jobs.dropping import DroppedJobs
 from openmessaging.broker.jobs.index import IndexBehind
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.lookups import list_notes
 from openmessaging.broker.jobs.queues import JobQueues, groups_with_results, partition_for
+from openmessaging.broker.jobs.sources import is_note_of_step
+from openmessaging.broker.maintenance.gil_yield import GilYield
 from openmessaging.broker.runner import Runner
 from openmessaging.model.batch import size_of
+from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
+from openmessaging.model.jobs.call import task_name_of
+from openmessaging.model.jobs.records import waiting_job_of
 from openmessaging.model.jobs.types import JobState
 from openmessaging.model.limits import MAX_ENTRY_BYTES
-from openmessaging.model.message import Record
+from openmessaging.model.message import Message, Record
 
 _LOG = logging.getLogger("openmessaging.store")
 
@@ -48,17 +55,20 @@ type _Decide = Callable[[Engine, int], Entry]
 
 
 def purge(runner: Runner, queue_name: str, decide: _Decide, *, keeps_records: bool = True) -> None:
-    """Apply a step of a purge or a deletion as `Runner.change` does. If it trims the queue, add the lasting notes."""
+    """Apply a step of a purge or a deletion as `dropping.apply` does. If it trims the queue, add the lasting notes."""
     names = runner.read(partial(_groups_with_notes, queue_name))
     if not names:
-        runner.change(decide)
+        dropping.apply(runner, decide)
         return
 
+    steps = {group: _OpenSteps() for _, group in names}
     while True:
         with suppress(IndexBehind):
-            runner.job_index.ask(names, partial(_stage, runner, decide, keeps_records))
+            has_trimmed = runner.job_index.ask(names, partial(_stage, runner, decide, keeps_records, steps))
             break
 
+    if has_trimmed:
+        _list_remaining_steps(runner, queue_name, steps)
     runner.flush()
 
 
@@ -72,15 +82,80 @@ def _groups_with_notes(queue_name: str, engine: Engine) -> list[tuple[str, str]]
     return names
 
 
-def _stage(runner: Runner, decide: _Decide, keeps_records: bool, *indexes: GroupIndex) -> None:
+def _stage(
+    runner: Runner, decide: _Decide, keeps_records: bool, steps: dict[str, _OpenSteps], *indexes: GroupIndex
+) -> bool:
+    """Stage a step of a purge, and return whether it was the last. Raises IndexBehind while notes are unread."""
     runner.settle_acks_locked()
     entry = decide(runner.engine, runner.clock.now_ms())
 
     is_last_step = any(isinstance(operation, Trim) for operation in entry.operations)
     if not is_last_step:
         runner.stage_locked(entry)
-    elif not keeps_records or not _stage_with_records(runner, entry, indexes):
+        return False
+
+    for index in indexes if keeps_records else ():
+        steps[index.queues.group_name].catch_up(index)
+
+    dropped = DroppedJobs(runner, entry)
+    for index in indexes:
+        dropped.add(index.queues, steps[index.queues.group_name].take_newest(), DropReason.PURGED)
+
+    if not keeps_records or not _stage_with_records(runner, entry, indexes):
         _stage_with_loss(runner, entry, indexes)
+    dropped.stage_with(())
+    return True
+
+
+class _OpenSteps:
+    """A group's steps that have not ended, as its notes tell. Most of them have no message yet."""
+
+    def __init__(self) -> None:
+        self._tasks: dict[str, str] = {}
+        """By the id of each step."""
+        self._positions: dict[int, int] = {}
+
+    def catch_up(self, index: GroupIndex) -> None:
+        """Read some further notes. Raises IndexBehind if there may be more."""
+        budget = dropping.STEP
+        for partition in index.queues.notes.partitions if index.queues.notes else ():
+            start = max(self._positions.get(partition.id, 0), partition.start)
+            if start >= partition.end:
+                continue
+
+            found, reached = index.reader.read(partition, start, min(start + budget, partition.end))
+            for _, _, note in found:
+                self._follow(note)
+
+            self._positions[partition.id] = reached
+            budget -= len(found)
+            if reached < partition.end or budget <= 0:
+                raise IndexBehind
+
+    def take_newest(self) -> list[tuple[str, str]]:
+        """Remove some steps, and return their ids and tasks. The last steps come first, since callers wait for them."""
+        return [self._tasks.popitem() for _ in range(min(dropping.STEP, len(self._tasks)))]
+
+    def _follow(self, note: Message) -> None:
+        job_id = waiting_job_of(note.key)
+        if job_id and is_note_of_step(note):
+            self._tasks[job_id] = task_name_of(note) or ""
+        else:
+            self._tasks.pop(job_id, None)
+
+
+def _list_remaining_steps(runner: Runner, queue_name: str, steps: dict[str, _OpenSteps]) -> None:
+    """List the steps for which the purge's own hold of the lock was too short. Until then they are unknown."""
+    pause = GilYield(runner.clock)
+    pause.begin()
+    for group, remaining in steps.items():
+        while jobs := remaining.take_newest():
+            with runner.lock:
+                dropped = DroppedJobs(runner, Entry(runner.clock.now_ms()))
+                dropped.add(JobQueues(runner.engine, queue_name, group), jobs, DropReason.PURGED)
+                if not dropped.stage_with(()):
+                    return
+            pause()
 
 
 def _stage_with_records(runner: Runner, entry: Entry, indexes: tuple[GroupIndex, ...]) -> bool:

@@ -19,7 +19,7 @@ from operator import attrgetter
 from openmessaging.broker.atomic.resends import ResendSearch
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry
-from openmessaging.broker.jobs import changes, hastening, keys, lookups, withdrawals
+from openmessaging.broker.jobs import changes, drops, hastening, keys, lookups, withdrawals
 from openmessaging.broker.jobs.attempts import Attempts
 from openmessaging.broker.jobs.index import IndexBehind
 from openmessaging.broker.jobs.indexer import GroupIndex
@@ -30,7 +30,7 @@ from openmessaging.broker.runner import Runner
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.jobs.keys import KeyPage
 from openmessaging.model.jobs.operations import LONGEST_WAIT, FinishedJob, JobConditions, NotePage, WithdrawnJob
-from openmessaging.model.jobs.records import STATES
+from openmessaging.model.jobs.records import DROPS, STATES
 from openmessaging.model.jobs.types import (
     CHARTED,
     ENDED,
@@ -53,6 +53,10 @@ from openmessaging.system.threads import in_thread
 _LOCK_PAUSE = 0.02
 """Seconds between two checks of a unique key that a sender of release 0.4.0 has locked."""
 _checkpoint_of = attrgetter("checkpoint")
+
+
+class _NeedsLists(Exception):
+    """A lookup needs the index of dropped jobs. Others do without it, so that they never wait for it to catch up."""
 
 
 class JobService:
@@ -204,8 +208,14 @@ class JobService:
     ) -> JobRecord | None:
         """Return a job. If `wake` is given and the job has not ended, register `wake` and return None instead."""
 
-        def look(index: GroupIndex) -> tuple[JobRecord | None, bool]:
+        def look(index: GroupIndex, lists: drops.DropIndex | None = None) -> tuple[JobRecord | None, bool]:
             found = index.find(job_id)
+            if lookups.may_be_dropped(index, found):
+                if lists is None and drops.partition_of_lists(self._runner.engine, queue):
+                    raise _NeedsLists
+                if dropped := lookups.describe_drop(index, job_id, found, lists):
+                    return dropped, False
+
             if found is None:
                 return JobRecord(job_id, JobState.UNKNOWN), False
 
@@ -218,7 +228,12 @@ class JobService:
             is_durable = status.anchor.offset < self._runner.engine.partitions[status.anchor.partition_id].visible
             return lookups.describe_job(index, job, status), is_durable and status.state is JobState.DONE
 
-        job, is_final = await self._query(queue, group, look)
+        try:
+            job, is_final = await self._query(queue, group, look)
+        except _NeedsLists:
+            names = [(queue, group or DEFAULT_GROUP), (queue + DROPS, keys.NO_GROUP)]
+            job, is_final = await self._ask(names, look)
+
         if job is not None and not is_final:
             await self._confirm()
         return job
@@ -317,6 +332,11 @@ class JobService:
         existing = self._runner.engine.queues
         others = sorted(set(conditions.queues) - {queue}) if conditions.ids else []
         others = [each for each in others if each in existing or f"{each}.{group}{STATES}" in existing]
+
+        for name in (queue, *others) if conditions.ids and batches else ():
+            if drops.partition_of_lists(self._runner.engine, name):
+                reuse = partial(changes.reuse_ids, self._runner, name, conditions.ids)
+                await self._ask([(name + DROPS, keys.NO_GROUP)], reuse)
 
         decide = partial(changes.enqueue, self._runner, batches, conditions)
         return await self._query_once_unlocked(queue, group, decide, others)
@@ -420,7 +440,11 @@ class JobService:
         return await self._ask(names, question, recheck, check)
 
     async def _ask[T](
-        self, names: list[tuple[str, str]], question: Callable[..., T], recheck: bool, check: Callable[[], None]
+        self,
+        names: list[tuple[str, str]],
+        question: Callable[..., T],
+        recheck: bool = False,
+        check: Callable[[], None] | None = None,
     ) -> T:
         """Call `question` with some indexes, as soon as those have caught up. `check` may refuse before any is made.
 
@@ -428,7 +452,8 @@ class JobService:
         """
         ask = partial(self._index.ask, names, question, recheck=recheck)
         try:
-            check()
+            if check is not None:
+                check()
 
             in_loop = not self._index.may_block
             while True:

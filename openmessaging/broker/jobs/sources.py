@@ -140,21 +140,27 @@ class _Notes(Source):
         return job_id if message.key == waiting_key(job_id) else None
 
     def add(self, job: IndexedJob, offset: int, stored_ms: int, message: Message) -> None:
-        # A delayed job has a note too. Its message is the better witness, since that can be purged or cancelled.
-        call = _timed_call(message)
-        due_ms = _bounded(call.due_ms)
-        is_pending_step = message.data and not due_ms
-        job.note = Pointer(self._partition.id, offset, stored_ms) if is_pending_step else None
-        if is_pending_step:
+        job.note = None
+        if is_note_of_step(message):
+            job.note = Pointer(self._partition.id, offset, stored_ms)
             job.noted_ms = _born_ms(message)
         _set_task(job, task_name_of(message))
 
+        call = _timed_call(message)
         job.newest_call = None
         if call.burst is not None:
             job.newest_call = Pointer(self._partition.id, offset, stored_ms)
-            job.due_ms = due_ms
+            job.due_ms = _bounded(call.due_ms)
             job.deadline_ms = _deadline_of(message, call)
             job.was_hastened = False
+
+
+def is_note_of_step(note: Message) -> bool:
+    """Return whether a job's `waiting` note says that it is a step which has not ended.
+
+    A delayed job has such a note too. Its message is the better witness, since that can be purged or cancelled.
+    """
+    return bool(note.data) and not _bounded(_timed_call(note).due_ms)
 
 
 def _id_of(message: Message) -> str | None:

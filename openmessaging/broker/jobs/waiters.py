@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from openmessaging.broker.contents import StoredContents
+from openmessaging.broker.jobs.drops import ids_in
 from openmessaging.broker.jobs.queues import JobQueues
 from openmessaging.broker.jobs.reader import MessageReader
 from openmessaging.broker.queue import Partition
@@ -10,7 +11,7 @@ from openmessaging.broker.wakeups import Wake, Wakeups
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import job_id_of
-from openmessaging.model.jobs.records import STATES, report_of
+from openmessaging.model.jobs.records import DROPS, STATES, report_of
 from openmessaging.model.jobs.types import JobState
 
 _NO_PARTITION = -1
@@ -21,7 +22,7 @@ _MAX_READ = 1_000
 class JobWaiters:
     """One-shot callbacks by job id. Used under the runner's lock.
 
-    After each sync it reads the new records and dead letters, so it does not matter who has written them.
+    After each sync it reads the new records, dead letters and drops, so it does not matter who has written them.
     """
 
     def __init__(self, contents: StoredContents, readers: Wakeups) -> None:
@@ -39,7 +40,8 @@ class JobWaiters:
             self._readers.add(_NO_PARTITION, self.wake_all)
         self._wakes.setdefault(job_id, []).append(wake)
 
-        for name in (queues.stem + STATES, dead_letter.queue_of(queues.queue_name, queues.group_name)):
+        letters = dead_letter.queue_of(queues.queue_name, queues.group_name)
+        for name in (queues.stem + STATES, letters, queues.queue_name + DROPS):
             if name not in self.positions:
                 queue = self._state.queues.get(name)
                 self.positions[name] = {each.id: each.end for each in queue.partitions} if queue else {}
@@ -90,6 +92,12 @@ class JobWaiters:
 
         if reached < partition.visible:
             self.wake_all()
+
+        if partition.queue.name.endswith(DROPS):
+            for _, _, message in found:
+                for job_id in self._wakes.keys() & ids_in(message):
+                    self.wake(job_id)
+            return
 
         has_records = partition.queue.name.endswith(STATES)
         for _, _, message in found:

@@ -27,7 +27,7 @@ from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
 from openmessaging.model.jobs.call import read_call_or_empty, task_name_of
 from openmessaging.model.jobs.operations import LARGEST_PAGE, WithdrawnJob
-from openmessaging.model.jobs.records import Report, new_record, unique_lock_key
+from openmessaging.model.jobs.records import Report, new_record, notes_ending_with
 from openmessaging.model.jobs.types import EXPIRED, JobState, WithdrawalStatus
 from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Backoff, GroupConfig
@@ -175,7 +175,7 @@ class _Step:
         if message := self._read(newest):
             report = replace(report, enqueued_ms=message.get_header("bornTimestamp") or 0)
             if task_name_of(message) is not None:
-                self._deleted_notes += _notes_of(job.id, message.data)
+                self._deleted_notes += notes_ending_with(job.id, read_call_or_empty(message.data))
                 body = call_to_keep(self._runner, self._index, job, message)
                 self._size_bytes += len(body)
         self._records.append(new_record(job.id, replace(report, has_call=bool(body)), body))
@@ -222,12 +222,3 @@ class _Step:
         # The lanes would otherwise have to pass over the whole withdrawn backlog before the next job.
         if self._removed and group is not None and group.limits is not None and not group.may_have_more():
             group.limits.lanes = None
-
-
-def _notes_of(job_id: str, body: bytes) -> list[str]:
-    """Return the keys of the notes that end with a job. The record of its workflow is left to the caller."""
-    call = read_call_or_empty(body)
-    notes = [key for key in call.notes if not key.startswith("workflow:")]
-    if call.burst is None:
-        return notes
-    return [*notes, unique_lock_key(call.burst.key, job_id)]

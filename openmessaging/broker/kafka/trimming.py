@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import CountHoles, Entry, Trim
+from openmessaging.broker.jobs import dropping
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
 from openmessaging.model.driver.accounting import DropReason
@@ -19,11 +21,17 @@ def trim(runner: Runner, starts: Mapping[Partition, int], reason: DropReason) ->
 
     Raises `Code.STORAGE_SERVICE_ERROR`, `Code.SERVICE_NOT_AVAILABLE`.
     """
+    dropping.take_steps(runner, partial(decide_trim, starts, reason))
     while not _try_trim(runner, starts, reason):
         pass
     runner.flush()  # another caller's trim may be pending, and the index must not get ahead of the log
     for partition, start in starts.items():
         runner.indexes.trim(partition.id, start)
+
+
+def decide_trim(starts: Mapping[Partition, int], reason: DropReason, _: Engine, now_ms: int) -> Entry:
+    """Return the entry that moves the starts of partitions, without counting their holes."""
+    return Entry(now_ms, [Trim(each.id, start, reason) for each, start in starts.items() if start > each.start])
 
 
 def _try_trim(runner: Runner, starts: Mapping[Partition, int], reason: DropReason) -> bool:
@@ -36,13 +44,13 @@ def _try_trim(runner: Runner, starts: Mapping[Partition, int], reason: DropReaso
     ]
     unchanged = False
 
-    def decide(_: Engine, now_ms: int) -> Entry | None:
+    def decide(engine: Engine, now_ms: int) -> Entry | None:
         nonlocal unchanged
         unchanged = before == [(each.start, each.generation) for each in starts]
-        trims = [Trim(partition.id, start, reason) for partition, start in starts.items() if start > partition.start]
+        trims = decide_trim(starts, reason, engine, now_ms).operations
         return Entry(now_ms, [*trims, *holes]) if unchanged else None
 
-    runner.change(decide)
+    dropping.apply(runner, decide)
     return unchanged
 
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
+from openmessaging.broker.jobs import dropping
 from openmessaging.broker.kafka import trimming
 from openmessaging.broker.maintenance.steps import Steps, cost
 from openmessaging.broker.queue import Partition
@@ -46,6 +48,9 @@ class Retention:
             yield cost(messages=100)
         # A partition with a running pass waits for the next round, or the pass would have to begin again.
         if ready := {each: start for each, start in starts.items() if each.id not in runner.rewriting}:
+            # These are taken here, so that timers can fire between them.
+            for _ in dropping.steps(runner, partial(trimming.decide_trim, ready, DropReason.RETENTION)):
+                yield cost(messages=dropping.STEP)
             trimming.trim(runner, ready, DropReason.RETENTION)
         self._check_at, self._segment = check_at if ready == starts else 0.0, segment
 

@@ -121,7 +121,10 @@ class JobOperations(Protocol):
         """Return how much of its task's limit a key uses, or nothing if the task has no limit."""
 
     async def get_job(self, queue: str, group: str | None, job_id: str, wait: float = 0.0) -> JobRecord:
-        """Return a job, after up to `wait` seconds (at most 60) for its end. An unknown job is not waited for."""
+        """Return a job, after up to `wait` seconds (at most 60) for its end. An unknown job is not waited for.
+
+        A job that was dropped is unknown too, but has an `error` and an `ended_ms`.
+        """
 
     async def list_jobs(
         self, queue: str, group: str | None, state: JobState | None, task: str | None, limit: int, before: str = ""

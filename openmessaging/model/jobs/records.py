@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model import dead_letter
-from openmessaging.model.jobs.call import SecretPaths, read_call, stored_ms, task_name_of
+from openmessaging.model.jobs.call import SecretPaths, TaskCall, read_call, stored_ms, task_name_of
 from openmessaging.model.jobs.types import (
     ENDED,
     INTERRUPTED,
@@ -32,6 +32,11 @@ STATES = ".job-states"
 CANCELLATIONS = ".job-cancellations"
 NOTES = ".job-notes"
 """The names of a group's three queues are `<queue>.<group>` and these suffixes."""
+DROPS = f".oms-dropped{CANCELLATIONS}"
+"""In our own store, a queue's name with this suffix is that of the queue which lists its dropped jobs.
+
+Its ending is one that the patterns of consumers skip, in the releases up to 0.5 too.
+"""
 
 MARK = "/0.mark"
 """How the key of a note ends which says that some jobs have been enqueued."""
@@ -214,6 +219,14 @@ def unique_locks_of(body: bytes) -> list[str]:
         return [key for key in read_call(body).notes if key.startswith("unique:")]
     except ValueError, RecursionError:
         return []
+
+
+def notes_ending_with(job_id: str, call: TaskCall) -> list[str]:
+    """Return the keys of the notes that end with a job which no worker has, except those of its workflow's record."""
+    notes = [key for key in call.notes if not key.startswith("workflow:")]
+    if call.burst is None:
+        return notes
+    return [*notes, unique_lock_key(call.burst.key, job_id)]
 
 
 def subject_of(key: str) -> str:

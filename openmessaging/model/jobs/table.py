@@ -143,7 +143,10 @@ class StoredJob(msgspec.Struct):
 
     id: str
     state: JobState
-    """`retrying` or `cancelled` if the worker of a running job has gone silent, and `unknown` after a move."""
+    """`retrying` or `cancelled` if the worker of a running job has gone silent, and `unknown` after a move.
+
+    It is also `unknown` if the job was dropped, and `error` is then the `DropReason`.
+    """
     since_ms: int
     task: str | None = None
     attempt: int = 0

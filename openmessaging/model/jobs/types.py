@@ -32,11 +32,14 @@ class JobState(StrEnum):
     DONE = "done"
     """The function has returned."""
     FAILED = "failed"
-    """The job has failed for good and is a dead letter, which can be retried by hand. Or its `ttl` has passed."""
+    """The job has failed for good and is a dead letter, which can be retried by hand.
+
+    Or its `ttl` has passed, or it was dropped, as by a purge. Its error then says so.
+    """
     CANCELLED = "cancelled"
     """The job was cancelled, and will not run again."""
     UNKNOWN = "unknown"
-    """The job was never sent, was purged, or ended more than `keep_results` ago without leaving a dead letter."""
+    """The job was never sent, or ended more than `keep_results` ago without leaving a dead letter."""
 
 
 ENDED = frozenset((JobState.DONE, JobState.FAILED, JobState.CANCELLED))

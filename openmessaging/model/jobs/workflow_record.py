@@ -8,7 +8,6 @@ a workflow that succeeds leaves nothing behind. Its jobs can still be listed, si
 from __future__ import annotations
 
 import hashlib
-import os
 from collections.abc import Iterator, Sequence
 from enum import StrEnum
 from functools import lru_cache
@@ -16,6 +15,7 @@ from typing import NamedTuple, TypeGuard
 from urllib.parse import quote, unquote
 
 from openmessaging.model.jobs.call import (
+    GROUP,
     GroupStep,
     Steps,
     TaskCall,
@@ -178,9 +178,9 @@ def in_namespace_of(queue: str, name: str) -> str:
     return f"{queue.partition('://')[0]}://{name}"
 
 
-def new_key(now_ms: int) -> str:
-    """Return the key of a new workflow."""
-    return f"{now_ms:0{_TIME_DIGITS}x}{os.urandom(10).hex()}"
+def new_key(now_ms: int, random: bytes) -> str:
+    """Return the key of a new workflow, given ten random bytes."""
+    return f"{now_ms:0{_TIME_DIGITS}x}{random.hex()}"
 
 
 def made_ms(workflow: str) -> int:
@@ -245,7 +245,7 @@ def jobs_in(steps: Steps) -> Iterator[TaskStep | GroupStep]:
 
 
 def may_never_run(record: JobRecord) -> bool:
-    """Return whether an unfinished job can be overtaken by its ttl or by a purge, before a worker gets it."""
+    """Return whether an unfinished job can be overtaken by its ttl, or lose an earlier step to a drop."""
     if record.state not in (JobState.WAITING, JobState.RETRYING) or not record.call:
         return False
     if b'"ttl"' not in record.call and b'"workflow"' not in record.call:
@@ -253,4 +253,8 @@ def may_never_run(record: JobRecord) -> bool:
 
     call = read_call_or_empty(record.call)
     place = call.workflow
-    return call.ttl is not None or (place is not None and (place.expires or len(place.queues) > 1))
+    if place is None:
+        return call.ttl is not None
+
+    is_pending = bool(call.after) or record.task == GROUP
+    return is_pending or call.ttl is not None or place.expires or len(place.queues) > 1

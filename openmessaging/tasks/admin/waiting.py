@@ -9,6 +9,7 @@ import msgspec
 
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
 from openmessaging.model.jobs.call import GROUP, MAX_AFTER, JobAddress, TaskCall, read_call_or_empty
+from openmessaging.model.jobs.drops import is_dropped
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.model.spi import GroupInfo
@@ -106,7 +107,7 @@ async def _find_step(catalog: Catalog, queue: JobQueue, address: JobAddress) -> 
         found = await store.get([queue.sibling(address.queue)], address.id)
     except _CANNOT_TELL:
         return None
-    return next(iter(found.values()), None)
+    return next((job for job in found.values() if not is_dropped(job)), None)
 
 
 async def _earlier_steps(catalog: Catalog, queue: JobQueue, call: TaskCall) -> list[WaitReason]:

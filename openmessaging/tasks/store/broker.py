@@ -20,6 +20,7 @@ from openmessaging.model.errors import (
     OMSUnsupportException,
     error,
 )
+from openmessaging.model.jobs.drops import is_dropped
 from openmessaging.model.jobs.operations import (
     LONGEST_WAIT,
     FinishedJob,
@@ -328,7 +329,7 @@ class BrokerJobStore(QueueJobStore):
         found = {}
         for queue in queues:
             job = await wait_for_end(partial(self._ask_for, queue, job_id), wait)
-            if job.state is not JobState.UNKNOWN or job.moved_to:
+            if job.state is not JobState.UNKNOWN or job.moved_to or is_dropped(job):
                 found[queue] = job
         return found
 
@@ -337,7 +338,7 @@ class BrokerJobStore(QueueJobStore):
             await self.prepare(queue)
         except OMSSecurityException:  # No worker has run yet, and this account may not create the group's queues.
             job = await self._broker.get_job(queue.name, None, job_id, min(wait, _PAUSE))
-            if job.state is not JobState.UNKNOWN:
+            if job.state is not JobState.UNKNOWN or is_dropped(job):
                 return job
             await self.prepare(queue)  # A worker may just have run it.
 

@@ -195,7 +195,7 @@ class JobStore(Protocol):
     # ---- finding and managing ----------------------------------------------------------------------------------------
 
     async def get(self, queues: Sequence[JobQueue], job_id: str, wait: float = 0.0) -> dict[JobQueue, JobRecord]:
-        """Return a job's record from each of the queues that has the job, or has moved it to another.
+        """Return a job's record from each of the queues that has the job, has moved it, or has dropped it.
 
         With a single queue, this first waits up to `wait` seconds for the job to end.
         """

@@ -18,7 +18,7 @@ from openmessaging.model.errors import (
     unless_exists,
 )
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, id_prefix, task_name_of
-from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
+from openmessaging.model.jobs.records import CANCELLATIONS, DROPS, NOTES, STATES
 from openmessaging.model.spi import Backoff, Capability, Driver, QueueInfo, Traits
 from openmessaging.runtime.positions import messages_of
 from openmessaging.tasks.store.interface import JobQueue
@@ -293,12 +293,14 @@ async def find_queues(
         found = [queue for queue in found if queue.name in candidates]
     else:
         candidates = {name for name in names if name.rpartition("://")[2] == DEFAULT_QUEUE}
-        candidates |= {queue.name for queue in with_rows}
-        if not job_id:  # The search for one job must stay cheap.
+        if not job_id:  # The search for one job must stay cheap, and must not take a copy elsewhere for the job.
+            candidates |= {queue.name for queue in with_rows}
             candidates |= await _queues_without_group(driver, names - served)
 
     for name in sorted(candidates - served):
-        if JobQueue(name, None) in with_rows or await _holds_tasks(driver, name, is_named=name == wanted):
+        may_have_dropped_it = bool(job_id) and name + DROPS in names
+        is_known = may_have_dropped_it or JobQueue(name, None) in with_rows
+        if is_known or await _holds_tasks(driver, name, is_named=name == wanted):
             found.append(JobQueue(name, None))
     return found
 

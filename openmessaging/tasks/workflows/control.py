@@ -102,7 +102,7 @@ class JobControl:
         return await members_of(self.access, call.part_of, call.workflow, state, limit, start)
 
     async def settle(self, record: JobRecord) -> None:
-        """End a job that will never run, because it or an earlier step has expired or was purged.
+        """End a job that will never run, because it or an earlier step has expired or was dropped.
 
         A failure is only logged, since the caller has merely asked for the job, and workers do the same in time.
         """
@@ -124,7 +124,7 @@ class JobControl:
             for queue in await self.access.queues_of(place):
                 await self.ending.end_expired(queue, _MOST_ENDED)
 
-        if len(place.queues) > 1 and now_ms() - job.record.enqueued_ms >= _YOUNG_MS:
+        if now_ms() - job.record.enqueued_ms >= _YOUNG_MS:
             await self.review.cancel_if_stranded(job.call.part_of, place)
 
 

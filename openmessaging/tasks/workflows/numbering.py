@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Container
 from itertools import count
 
@@ -17,7 +18,7 @@ _LARGE_BYTES = 1 << 20
 
 def with_record(steps: Steps, chosen_ids: Container[str], now_ms: int, full_name: Callable[[str], str]) -> Steps:
     """Return the steps of a new workflow, each with its id, its place and the keys of its notes."""
-    return _Numbering(new_key(now_ms), steps, chosen_ids, full_name).apply(steps)
+    return _Numbering(new_key(now_ms, os.urandom(10)), steps, chosen_ids, full_name).apply(steps)
 
 
 def _queues_of(jobs: list[TaskStep | GroupStep], full_name: Callable[[str], str]) -> list[str]:

@@ -82,7 +82,8 @@ class Jobs:
             first_sequence=next(self._sequence),
             attributes=EXPIRES if "expireTime" in headers else 0,
         )
-        timing = Timing(pack_times([now_ms + headers["delayTime"]])) if "delayTime" in headers else None
+        dues = pack_times([now_ms + headers["delayTime"]]) if "delayTime" in headers else None
+        timing = Timing(dues, "expireTime" in headers) if dues or "expireTime" in headers else None
         return OutgoingBatch(queue, partition, batch, headers.get("priority"), timing)
 
     def note(self, key, body=b"{}") -> OutgoingBatch:
@@ -96,7 +97,8 @@ class Jobs:
         await self.driver.send([self.batch(*[call(each, **options) for each in ids])])
 
     async def send_unique(self, job_id, key="k") -> str | None:
-        batches = [self.note(f"unique:{key}/{job_id}"), self.batch(call(job_id))]
+        lock = f"unique:{key}/{job_id}"
+        batches = [self.note(lock), self.batch(call(job_id, body=b'{"notes":["%s"]}' % lock.encode()))]
         return await self.driver.enqueue_jobs(QUEUE, GROUP, batches, JobConditions(key))
 
     async def claim(self, count=1, keep=KEEP) -> list[JobClaim]:

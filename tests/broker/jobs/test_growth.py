@@ -8,7 +8,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from openmessaging.broker.jobs import attempts, index, indexer
+from openmessaging.broker.jobs import attempts, dropping, index, indexer
 from openmessaging.model.message import Record
 from openmessaging.storage import log
 from tests.broker.jobs.client import CANCELLATIONS, DONE, FAILED, GROUP, KEEP, LETTERS, QUEUE, RETRYING
@@ -20,7 +20,7 @@ OUTCOMES = {"retrying": replace(RETRYING, delay=10 * KEEP), "done": DONE, "faile
 
 @pytest.fixture
 def assert_bounded_steps(open_jobs, tmp_path, monkeypatch):
-    for module in (attempts, index, indexer):
+    for module in (attempts, dropping, index, indexer):
         monkeypatch.setattr(module, "STEP", STEP)
 
     # Reads take whole blocks of the log and of its index. With the real sizes, the small pile would not fill one.
@@ -68,6 +68,24 @@ def lookups(jobs, count, kind):
 @pytest.mark.parametrize("kind", ["waiting", "delayed", *OUTCOMES])
 def test_lookups_also_after_a_restart_a_purge_and_the_expiry_of_results(assert_bounded_steps, kind):
     assert_bounded_steps(lookups, kind)
+
+
+def drops(jobs, count, kind, how):
+    async def drop():
+        if how == "seek":
+            await jobs.driver.seek_group(QUEUE, GROUP, "latest")
+        else:
+            await jobs.driver.purge_queue(QUEUE)
+        assert (await jobs.get("7")).error
+
+    asyncio.run(pile_up(jobs, count, kind))
+    asyncio.run(jobs.counts())
+    yield lambda: asyncio.run(drop())
+
+
+@pytest.mark.parametrize(("kind", "how"), [("waiting", "purge"), ("delayed", "purge"), ("waiting", "seek")])
+def test_dropping_jobs(assert_bounded_steps, kind, how):
+    assert_bounded_steps(drops, kind, how)
 
 
 def cancellations(jobs, count):

@@ -81,7 +81,7 @@ class Job:
     has_dead_letter: bool = False
     was_retried: bool = False
     is_purged: bool = False
-    """Whether a purge has made it unknown. Its workflow counts it as cancelled."""
+    """Whether a purge has dropped it. It shows as failed, but its workflow counts it as cancelled."""
 
     def __repr__(self):
         return self.name

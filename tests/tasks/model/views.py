@@ -14,7 +14,9 @@ _CLOCK_ERROR = timedelta(milliseconds=50)
 def expected_view(job, prefix):
     """Return what a user should see of a job of the model."""
     if job.is_purged:
-        return asdict(RealJob(job.id, "unknown")) | {"attempts": []}
+        error = "it was dropped, because its queue was purged"
+        dropped = RealJob(job.id, "failed", error=error, task=job.task, queue=f"default://{prefix}{job.queue}")
+        return asdict(dropped) | {"ended_at": "past", "attempts": []}
 
     return {
         "id": job.id,

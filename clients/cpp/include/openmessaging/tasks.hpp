@@ -40,7 +40,7 @@ struct JobCancelledException : RemoteException {
     using RemoteException::RemoteException;
 };
 
-/// `unknown`: the id is wrong, the job was purged, or its result is no longer kept.
+/// `unknown`: the id is wrong, or the job is no longer kept.
 enum class JobState { unknown, waiting, running, retrying, done, failed, cancelled };
 
 /// What `JobHandle::status` returns.

@@ -184,7 +184,7 @@ class PostgresJobTable:
         """See `JobTable.get`."""
         job_id = to_text(job_id)
         job = await self._read(queue, job_id)
-        if wait <= 0 or job is None or job.state in ENDED or job.moved_to:
+        if wait <= 0 or job is None or job.state in ENDED or job.state is JobState.UNKNOWN:
             return job
 
         await self._wait_for_end(queue, job_id, wait)

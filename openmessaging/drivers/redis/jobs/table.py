@@ -245,7 +245,7 @@ class RedisJobTable:
             while True:
                 found = await self._find(queue, job_id, waits=True)
                 pause = deadline - now()
-                if found is None or found.job.state in ENDED or found.job.moved_to or pause <= 0:
+                if found is None or found.job.state in (*ENDED, JobState.UNKNOWN) or pause <= 0:
                     return found
 
                 if found.lapses_in_ms is not None:

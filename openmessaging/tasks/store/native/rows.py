@@ -6,6 +6,7 @@ import re
 
 from msgspec.structs import replace
 
+from openmessaging.model.jobs.drops import dropped_job
 from openmessaging.model.jobs.operations import invalid_cursor
 from openmessaging.model.jobs.table import StoredJob
 from openmessaging.model.jobs.types import (
@@ -26,6 +27,8 @@ _CURSOR = re.compile("([0-9a-f]{12})([^\0]*)")
 def to_record(job: StoredJob) -> JobRecord:
     """Return all that a row tells of its job."""
     if job.state is JobState.UNKNOWN:
+        if job.error and not job.moved_to:
+            return dropped_job(job.id, job.task, job.error, job.since_ms)
         return JobRecord(job.id, job.state, moved_to=job.moved_to)
 
     attempts = [each if each.ended_ms else replace(each, error=LOST) for each in job.attempts]

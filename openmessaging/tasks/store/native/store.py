@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import is_parked
+from openmessaging.model.jobs.drops import is_dropped
 from openmessaging.model.jobs.operations import JobConditions, NotePage, key_in_use
 from openmessaging.model.jobs.records import digest_of, unique_locks_of
 from openmessaging.model.jobs.table import (
@@ -322,7 +323,7 @@ class NativeJobStore:
                 continue
 
             job = await wait_for_end(partial(self._get, queue, job_id), wait)
-            if job.state is not JobState.UNKNOWN or job.moved_to:
+            if job.state is not JobState.UNKNOWN or job.moved_to or is_dropped(job):
                 found[queue] = job
 
         if found:  # The emulation would search the backlogs of other queues in vain.

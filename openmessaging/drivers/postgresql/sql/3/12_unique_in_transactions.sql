@@ -181,6 +181,7 @@ BEGIN
     IF _request ? 'newest_call' THEN -- A burst cannot end while its lock is shared, but it can be cancelled or expire.
         RETURN NOT EXISTS (
             SELECT FROM job_rows WHERE queue = _queue AND id = _holder AND (is_cancelled OR NOT is_live(state))
+            AND (state <> 'unknown' OR moved_to IS NOT NULL) -- A dropped job takes its whole burst with it.
         );
     END IF;
     RETURN holds_key(_lock) AND (_request ? 'joins_run' OR awaits_claim(_queue, _holder));

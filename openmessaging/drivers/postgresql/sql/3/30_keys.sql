@@ -121,6 +121,7 @@ DECLARE
 BEGIN
     PERFORM drop_queue(_name);
     PERFORM forget_limits(id) FROM unnest(_group_ids) id;
+    PERFORM forget_drops(_name, 0);
     DELETE FROM key_cursors WHERE queue_id = _queue.id;
 
     -- A purge keeps these for workflows that have ended.

@@ -10,39 +10,12 @@ CREATE FUNCTION workflow_of(_text text) RETURNS text LANGUAGE sql IMMUTABLE AS $
     SELECT substring(_text FROM '^workflow:(?:watched/)?([^.]*)')
 $$;
 
--- Forgets the jobs of the messages before an offset, which are deleted. A running job whose message was
--- acknowledged, before _committed, goes on without it. A cancelled job stays so for a day.
-CREATE OR REPLACE FUNCTION forget_messages(_queue queues, _partition int, _end bigint, _committed bigint) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    _first bigint = (SELECT first_offset FROM partitions WHERE queue_id = _queue.id AND partition = _partition);
-    _now bigint = now_ms();
-    _job record;
-BEGIN
-    FOR _job IN
-        SELECT id, state, message_offset FROM messages, job_that_needs(_queue.name, fields)
-        WHERE queue_id = _queue.id AND partition = _partition AND message_offset BETWEEN _first AND _end - 1
-    LOOP
-        IF _job.state = 'running' AND _job.message_offset < _committed THEN
-            UPDATE job_rows SET expires_ms = coalesce(expires_ms, _now + 86400000)
-            WHERE queue = _queue.name AND id = _job.id;
-            CONTINUE;
-        END IF;
-
-        UPDATE job_rows SET
-            since_ms = CASE state WHEN 'cancelled' THEN since_ms ELSE _now END,
-            state = 'cancelled', expires_ms = _now + 86400000, leased_until_ms = NULL, checkpoint = NULL
-        WHERE queue = _queue.name AND id = _job.id AND is_cancelled;
-        IF NOT FOUND THEN
-            PERFORM forget_job(_queue.name, _job.id);
-        END IF;
-    END LOOP;
-END $$;
-
 CREATE OR REPLACE FUNCTION purge_queue(_name text) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     _queue queues = lock_queue(_name);
+    _now bigint = now_ms();
     _count bigint;
+    _awaited text[];
     _notes text[];
 BEGIN
     -- A claim locks its group and then the rows of waiting jobs, so this does too.
@@ -54,7 +27,12 @@ BEGIN
     ), purged_jobs AS (
         DELETE FROM job_rows
         WHERE queue = _name AND state = 'waiting' AND since_ms >= 0 AND attempt = 0 AND expires_ms IS NULL
-    ), cancelled_jobs AS ( -- As in forget_messages, which does not meet delayed jobs and steps.
+        RETURNING id, task, since_ms, is_awaited
+    ), dropped_jobs AS ( -- As in drop_job.
+        INSERT INTO job_rows (queue, id, task, state, error, since_ms, expires_ms)
+        SELECT _name, id, task, 'unknown', 'purged', _now, _now + 86400000 FROM purged_jobs
+        ORDER BY is_awaited DESC, purged_jobs.since_ms DESC LIMIT max_dropped_jobs()
+    ), cancelled_jobs AS ( -- As in drop_jobs_before, which does not meet delayed jobs and steps.
         UPDATE job_rows SET expires_ms = now_ms() + 86400000
         WHERE queue = _name AND state = 'cancelled' AND since_ms >= 0 AND attempt = 0 AND expires_ms IS NULL
     ), purged_locks AS (
@@ -95,16 +73,21 @@ BEGIN
     )
     SELECT
         (SELECT count(*) FROM purged_messages),
+        ARRAY(SELECT id FROM purged_jobs WHERE is_awaited),
         array_agg(format('workflow:%s.purged/%s.%s.%s', key, coalesce(open_jobs, 0), coalesce(ended_jobs, 0), now_ms()))
             || array_agg('workflow:purged/' || key)
-    INTO _count, _notes FROM workflows;
+    INTO _count, _awaited, _notes FROM workflows;
+
+    PERFORM wake_waiters(_name, id) FROM unnest(_awaited) id;
+    PERFORM forget_drops(_name, max_dropped_jobs());
 
     -- Adding to the counts as an application's transaction does spares a search for each workflow.
     PERFORM add_marks(_name, _notes, _is_joined => true);
 
     DELETE FROM job_tombstones WHERE queue = _name;
     DELETE FROM job_fronts WHERE queue_id = _queue.id;
-    RETURN _count + sum(trim_before(_name, partition, end_offset)) FROM partitions WHERE queue_id = _queue.id;
+    RETURN _count + sum(trim_jobs_before(_name, partition, end_offset, 'purged'))
+    FROM partitions WHERE queue_id = _queue.id;
 END $$;
 
 -- Deletes the holds of jobs that have ended or are gone, and the keys that free_key had to leave.

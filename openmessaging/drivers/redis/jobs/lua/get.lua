@@ -8,7 +8,10 @@ return run(function(queue)
 
   local job = Job.find(queue, request.job_id)
   local row = job.row
-  if not row then return nil end
+  if not row then
+    local dropped = Drop.describe(queue, job.id)
+    return dropped and {dropped, false, false, false, false, false, false}
+  end
 
   if request.waits and not ENDED[row.state] and not row.is_awaited then
     row.is_awaited = true

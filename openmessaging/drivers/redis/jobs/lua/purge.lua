@@ -14,7 +14,7 @@ local function skip_unread(stream, group)
 end
 
 return run(function(queue)
-  if Queue.is_shared(queue) and not Feed.catch_up(queue) then return AGAIN end
+  if not Feed.catch_up(queue) then return AGAIN end -- A job without a row could not be remembered as dropped.
 
   local purged = call('ZCARD', Queue.key(queue, 'timers'))
   for _, stream in ipairs(queue.streams) do

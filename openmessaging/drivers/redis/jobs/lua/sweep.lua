@@ -50,6 +50,8 @@ end
 -- Lets the keys of a deleted queue expire with its last result.
 local function retire(queue)
   call('DEL', Queue.key(queue, 'wakeups'), Queue.key(queue, 'cancellations'))
+  unlink(Queue.key(queue, 'drops'))
+  unlink(Queue.key(queue, 'drop-times'))
   expire(Queue.key(queue, 'endings'), 1000) -- Its readers have yet to see the last signals.
 
   local longest = 0

@@ -7,6 +7,7 @@
 
 local ENDED = {done = true, failed = true, cancelled = true, unknown = true}
 local REDRIVE = 'redrive' -- the group that settles dead letters
+local MAX_DROPS = 100000 -- how many dropped jobs a queue remembers, for a day each
 local IMPORT_LAG = 2000 -- the ms by which the records in another slot may be ahead of the rows
 
 local Index = {}
@@ -75,10 +76,44 @@ local function wake_waiters(queue, job)
   job.row.is_awaited = nil
 end
 
+-- The jobs whose messages were taken away before their end. They have no rows, so all else treats them as gone.
+local Drop = {}
+
+function Drop.forget(queue, job_id)
+  call('ZREM', Queue.key(queue, 'drop-times'), job_id)
+  call('HDEL', Queue.key(queue, 'drops'), job_id)
+end
+
+function Drop.remember(queue, job, reason)
+  local times, drops = Queue.key(queue, 'drop-times'), Queue.key(queue, 'drops')
+  if call('ZCARD', times) >= MAX_DROPS then Drop.forget(queue, call('ZRANGE', times, 0, 0)[1]) end
+
+  call('ZADD', times, now, job.id)
+  call('HSET', drops, job.id, reason .. ' ' .. (job.row.task or ''))
+  if queue.has_dropped then return end
+
+  queue.has_dropped = true
+  Queue.set(queue, 'drops_until', now + DAY)
+  expire(times, DAY)
+  expire(drops, DAY)
+end
+
+-- Returns a dropped job as the JSON of `StoredJob`, or nil.
+function Drop.describe(queue, job_id)
+  local time = tonumber(call('ZSCORE', Queue.key(queue, 'drop-times'), job_id))
+  local drop = time and now < time + DAY and call('HGET', Queue.key(queue, 'drops'), job_id)
+  if not drop then return nil end
+
+  local reason, task = string.match(drop, '^(%S+) (.*)')
+  return cjson.encode({id = job_id, state = 'unknown', since_ms = time, task = task ~= '' and task or nil, error = reason})
+end
+
 -- A job in a script has its `id`, its `row` unless it is unknown, and the large `fields` that are yet to be stored.
 local Job = {}
 
 function Job.create(queue, job, at)
+  if now < (queue.state.drops_until or 0) then Drop.forget(queue, job.id) end
+
   job.row = {state = 'waiting', since = at, attempt = 0, redrives = 0, purges = queue.state.purges}
   return job.row
 end
@@ -178,10 +213,14 @@ function Job.set_cancelled(row, at)
 end
 
 -- Lets go of a job whose message or dead letter is gone. One that has ended or was cancelled stays for its time.
-local function abandon(queue, job)
+-- Any other is remembered as dropped if there is a `reason`, unless a client that emulates may have run it.
+local function abandon(queue, job, reason)
   Job.release_lock(queue, job.id)
   if job.row.is_cancelling then Job.set_cancelled(job.row, now) end
-  if not ENDED[job.row.state] then return Job.delete(queue, job) end
+  if not ENDED[job.row.state] then
+    if reason and not Queue.is_shared(queue) then Drop.remember(queue, job, reason) end
+    return Job.delete(queue, job)
+  end
 
   job.row.letter = nil
   Job.place(job.row)
@@ -200,7 +239,7 @@ function Job.load(queue, job_id)
   local was_purged = row.purges ~= queue.state.purges and not (job.expires or row.letter)
   row.purges = queue.state.purges
   if was_purged then
-    abandon(queue, job)
+    abandon(queue, job, 'purged')
   elseif job.expires and row.since + life_of(row) <= now then
     Job.delete(queue, job)
   end
@@ -236,14 +275,27 @@ local function has_lost_message(queue, job)
   return now - row.missed > IMPORT_LAG
 end
 
+-- Returns why a job's message is gone, or nil if some other consumer may have processed it.
+local function reason_for_loss(queue, row)
+  if row.entry == '0-1' then return nil end -- It stands for a message that the table has never seen.
+  if request.rewinds then return 'skipped' end
+  if Stream.fields(row.stream, row.entry) then return nil end
+
+  local settings, options = unpack(call('HMGET', queue.config, queue.name, queue.name .. '/options'))
+  local has_limit = tonumber(to_object(settings).retention_age) or tonumber(to_object(options).maxlen)
+  return has_limit and 'retention' or nil
+end
+
 -- Loads a job, and checks that what keeps it is still there. Any client may have trimmed or acknowledged that.
 function Job.find(queue, job_id)
   local job = Job.load(queue, job_id)
   local row = job.row
   if not row then return job end
 
-  if (row.letter and has_lost_letter(queue, row)) or (row.entry and has_lost_message(queue, job)) then
+  if row.letter and has_lost_letter(queue, row) then
     abandon(queue, job)
+  elseif row.entry and has_lost_message(queue, job) then
+    abandon(queue, job, reason_for_loss(queue, row))
   end
   return job
 end
