@@ -178,3 +178,24 @@ def test_a_team_with_only_jobs_gets_no_empty_pages_but_their_addresses_work(visi
         follow(page, "Queues")
         page.reload()
         expect(names("Pages")).to_have_text(["All queues", "Dead letters", "Delayed", "Routes"])
+
+
+def test_a_dropped_job_says_why_it_has_ended(shop):
+    handle = shop.echo.using(delay=3600).enqueue("later")
+
+    with shop.open() as page:
+        follow(page, "Queues")
+        follow(page, "tasks")
+        page.get_by_role("heading", name="Settings").click()
+        press(page, "Drop all messages…")
+        press(page, "Drop them")
+        expect(page.locator(".said")).to_contain_text("Dropped")
+
+        follow(page, "Jobs")
+        page.get_by_label("Or a job's id").fill(handle.id)
+        press(page, "Find")
+        expect(page.locator(".facts")).to_contain_text(
+            re.compile("failed.*it was dropped, because its queue was purged")
+        )
+        expect(page.locator(".heading").get_by_role("button")).to_have_count(0)
+        look(page, f"dropped-{shop.name}")
