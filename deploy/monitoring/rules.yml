@@ -96,7 +96,7 @@ groups:
     rules:
       - alert: OmsQueueFull
         expr: increase(oms_queue_refused_messages_total[5m]) > 0
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.queue }} is full, and refuses messages"
           description: "Make its consumers catch up, or raise its max_backlog or max_backlog_bytes."
@@ -113,10 +113,10 @@ groups:
 
       - alert: OmsNamespaceFull
         expr: increase(oms_namespace_refused_messages_total[5m]) > 0
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
           summary: "The namespace {{ $labels.oms_namespace }} is full, and refuses messages"
-          description: "Find its longest queue with `oms queue list`, or raise its limit."
+          description: "Find its longest queue with `oms namespace describe`, or raise its limit."
 
       - alert: OmsQuotaRefuses
         expr: increase(oms_quota_refusals_total{quota!="rate"}[5m]) > 0

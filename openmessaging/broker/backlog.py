@@ -48,6 +48,8 @@ class Gauge:
         self.changed: set[Partition] = set()
         """The partitions that have changed since they were measured."""
         self._measured: dict[Partition, tuple[int, int]] = {}
+        self._largest: Partition | None = None
+        """A partition whose backlog was the largest when it was measured, to name in a refusal."""
         self._unmeasured_messages = 0
         self._unmeasured_bytes = 0
         self._may_be_too_low = False
@@ -95,7 +97,10 @@ class Gauge:
             use = f"its unsettled messages take {self.bytes:,} bytes, and its {field} is {self.max_bytes:,}"
 
         text = f"the {kind} {self.name} is full: {use}"
-        step = f"Try again when its consumers have caught up, or raise the limit: oms {kind} update {self.name}"
+        if self._largest is not None:
+            text += f". Some {_whereabouts(self._largest)}"
+
+        step = f"Try again when its consumers have caught up, or ask for a higher {field}"
         return error(Code.STORAGE_SERVICE_BUSY, text, next_step=step, field=field, kind=ErrorKind.QUEUE_FULL)
 
     def _has_reached_limit(self) -> bool:
@@ -115,12 +120,30 @@ class Gauge:
         self.changed.clear()
         self._may_be_too_low = False
 
+        if self._largest not in self._measured:
+            self._largest = max(self._measured, key=self._measured.__getitem__, default=None)
+
     def _replace(self, partition: Partition, messages: int, size_bytes: int) -> None:
         messages_before, bytes_before = self._measured.pop(partition, (0, 0))
         self.messages += messages - messages_before
         self.bytes += size_bytes - bytes_before
         if messages:
             self._measured[partition] = messages, size_bytes
+
+        if self._largest in self._measured and (messages, size_bytes) > self._measured[self._largest]:
+            self._largest = partition
+
+
+def _whereabouts(partition: Partition) -> str:
+    """Say for whom the backlog of a partition waits."""
+    queue = partition.queue
+    if isinstance(partition, DelayedPartition):
+        return f"are delayed in {queue.name}"
+    if not queue.groups:
+        return f"wait in {queue.name}, which has no group"
+
+    slowest = max(queue.groups.values(), key=lambda group: group.cursors[partition.number].unsettled())
+    return f"wait in {queue.name} for the group {slowest.name}"
 
 
 class Extent(NamedTuple):

@@ -7,6 +7,8 @@ import click
 from openmessaging.cli.backlog import backlog_fields, given_limits, max_backlog_bytes_option, max_backlog_option
 from openmessaging.cli.options import connected, store_options
 from openmessaging.cli.output import as_size, counted, print_fields, print_json, print_result, print_table
+from openmessaging.model.destination import DEAD_LETTER_SUFFIX
+from openmessaging.model.queue_content import holds_work
 from openmessaging.model.spi import NamespaceInfo
 
 
@@ -89,7 +91,7 @@ def describe(namespace: str, url: str | None, as_json: bool) -> None:
     rows = [
         (queue.name, each.accepted, each.waiting, each.in_flight, each.settled, each.dead, sum(each.dropped.values()))
         for queue in queues
-        if (each := queue.counts) is not None
+        if (each := queue.counts) is not None and not _holds_job_records(queue.name)
     ]
     if rows:
         print()
@@ -105,6 +107,10 @@ def delete(namespace: str, url: str | None, as_json: bool) -> None:
         access_point.resource_manager().delete_namespace(namespace)
 
     print_result({"namespace": namespace, "deleted": True}, f"deleted the namespace {namespace}", as_json)
+
+
+def _holds_job_records(queue: str) -> bool:
+    return not holds_work(queue) and not queue.endswith(DEAD_LETTER_SUFFIX)
 
 
 def _limits_in_words(info: NamespaceInfo) -> str:

@@ -86,6 +86,9 @@ def list_routes(url: str | None, as_json: bool) -> None:
         for info in infos
     ]
     print_table(("route", "source", "targets", "operators", "lag"), rows)
+    for info in infos:
+        if info.trouble:
+            print(f"{info.route.name} is stuck: {info.trouble}")
 
 
 @command.command("show")

@@ -95,6 +95,9 @@ class JobContext:
     _max_attempts: int | None = None
     """How many attempts its worker gives it, which its sender or its broker may have lowered. None without a worker."""
 
+    _follow_ups = 0
+    """The number of jobs that it has enqueued past the limit of a full queue."""
+
     def __init__(self, message: Message, context: ListenerContext, report: Callable[[str, bytes], object]) -> None:
         self.id: str = job_id_of(message)
         """The job's id."""

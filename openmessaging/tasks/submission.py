@@ -8,13 +8,20 @@ from typing import Any, Generic, TypeVar
 
 from msgspec.structs import replace
 
-from openmessaging.model.errors import bad_argument
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
+from openmessaging.model.jobs.workflow_record import jobs_in
+from openmessaging.tasks.context import current
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.options import Options
 from openmessaging.tasks.owner import TaskOwner
 from openmessaging.tasks.request import EnqueueRequest, combined
 
 R_co = TypeVar("R_co", covariant=True)
+MAX_FOLLOW_UPS = 1_000
+"""How many jobs a running job may enqueue past the limits of its own namespace.
+
+Without any, a namespace that is full of such jobs could never drain. Without a bound, one loop could fill the disk.
+"""
 
 
 class Submission(Generic[R_co]):
@@ -80,6 +87,8 @@ class JobWrite:
         self._connection = first.connection
         self._database = first.awaited_database()
         self._wait_for_room = first.wait_for_room
+        self._caller = current.get(None)
+        """The job that enqueues these, if any."""
 
         self._is_small = len(submissions) == 1
         """Whether the trip to the connection's event loop is a large part of the cost, and so worth avoiding."""
@@ -136,7 +145,13 @@ class JobWrite:
         self._owner.block(lambda: lines.asend_waiting(self._queues(), self._wait_for_room, self._store))
 
     def _store_now(self) -> None:
-        is_stored = self._is_small and self._owner.client().enqueue_directly(self._tasks, self._request)
+        try:
+            is_stored = self._is_small and self._owner.client().enqueue_directly(self._tasks, self._request)
+        except OMSRuntimeException as refusal:
+            if not self._is_follow_up(refusal):
+                raise
+            is_stored = False
+
         if not is_stored:
             self._owner.block(self._store)
 
@@ -152,8 +167,32 @@ class JobWrite:
                 each.handle._is_uncommitted = is_uncommitted
 
     async def _store(self) -> None:
-        holder = await self._owner.run_connected(lambda client: client.enqueue(self._tasks, self._request))
+        try:
+            holder = await self._owner.run_connected(lambda client: client.enqueue(self._tasks, self._request))
+        except OMSRuntimeException as refusal:
+            if self._caller is None or not self._is_follow_up(refusal):
+                raise
+
+            self._caller._follow_ups += self._count_jobs()
+            holder = await self._owner.run_connected(
+                lambda client: client.enqueue(self._tasks, self._request, is_follow_up=True)
+            )
+
         self._point_handle_at(holder)
+
+    def _is_follow_up(self, refusal: OMSRuntimeException) -> bool:
+        """Return whether refused jobs may pass a full queue, because a running job of its namespace enqueues them."""
+        caller = self._caller
+        if refusal.kind != ErrorKind.QUEUE_FULL or caller is None or not caller.id:
+            return False
+
+        access_point = self._owner.client().access_point
+        own_prefix = f"{access_point.namespace}://"
+        stays_in_namespace = all(access_point.full(queue).startswith(own_prefix) for queue in self._queues())
+        return stays_in_namespace and caller._follow_ups + self._count_jobs() <= MAX_FOLLOW_UPS
+
+    def _count_jobs(self) -> int:
+        return sum(1 for _ in jobs_in(self._request.steps))
 
     def _point_handle_at(self, holder: str | None) -> None:
         """Point the handle at the job that holds the unique key, if another does."""

@@ -154,3 +154,81 @@ async def test_the_cancellation_of_a_member_lets_its_group_go_on_in_a_full_queue
 
         async with app:
             assert await handle.aresult(PATIENCE) == 1
+
+
+@pytest.mark.parametrize("way", ENQUEUES)
+async def test_a_namespace_that_is_full_of_jobs_which_enqueue_jobs_drains(tmp_path, way) -> None:
+    app, double = shop(str(tmp_path))
+
+    @app.task(retry=oms.Backoff(max_delivery=1))
+    async def parent() -> None:
+        await ENQUEUES[way](double)
+
+    async with oms.connect(str(tmp_path)) as mq:
+        await mq.resource_manager().update_namespace("default", max_backlog=3)
+        async with app.sending():
+            handles = [await parent.aenqueue() for _ in range(3)]
+
+        async with app:
+            for handle in handles:
+                await handle.aresult(PATIENCE)
+
+
+async def test_a_job_that_enqueues_without_end_is_refused(tmp_path) -> None:
+    app, double = shop(str(tmp_path))
+    later = double.using(delay=3_600)
+
+    @app.task(retry=oms.Backoff(max_delivery=1))
+    async def flood() -> str:
+        try:
+            while True:
+                await oms.jobs.aenqueue_many([later.step(n) for n in range(400)])
+        except OMSRuntimeException as refusal:
+            return refusal.kind
+
+    async with oms.connect(str(tmp_path)) as mq, app:
+        await mq.resource_manager().update_namespace("default", max_backlog=1)
+        assert await (await flood.aenqueue()).aresult(PATIENCE) == ErrorKind.QUEUE_FULL
+        assert (await mq.resource_manager().describe_queue("tasks")).delayed == 800
+
+
+async def test_a_listener_waits_for_room_in_another_namespace(tmp_path) -> None:
+    app = oms.App(str(tmp_path))
+
+    @app.listener("orders", sends_to="lab://inbox", retry=oms.Backoff(max_delivery=1))
+    async def forward(text: str) -> str:
+        return text
+
+    async with oms.connect(str(tmp_path)) as mq:
+        manager = mq.resource_manager()
+        await manager.create_namespace("lab")
+        await manager.create_queue("lab://inbox", max_backlog=1)
+        await mq.send("lab://inbox", "first")
+        await mq.send("orders", "second")
+
+        async with app:
+            await refusals(mq, "lab://inbox")
+            await manager.purge_queue("lab://inbox")
+            orders = await until_async(lambda: manager.describe_queue("orders"), lambda info: info.counts.settled)
+
+        assert (orders.counts.dead, (await manager.describe_queue("lab://inbox")).messages) == (0, 1)
+
+
+async def test_an_app_does_not_take_the_schedule_of_another_namespace(tmp_path) -> None:
+    def team(namespace: str) -> oms.App:
+        app = oms.App(str(tmp_path), namespace=namespace)
+        app.schedule("nightly", "reports", "run", every=3_600)
+        return app
+
+    async with oms.connect(str(tmp_path)) as mq:
+        manager = mq.resource_manager()
+        await manager.create_namespace("shop")
+        await manager.create_namespace("lab")
+        async with team("shop"):
+            pass
+
+        with pytest.raises(OMSRuntimeException, match="the schedule nightly belongs to the namespace shop"):
+            async with team("lab"):
+                pass
+
+        assert [each.queue for each in await manager.list_schedules()] == ["shop://reports"]

@@ -73,7 +73,7 @@ def test_the_slowest_group_counts(client):
     fill(client)
     quick, slow = client.join("quick"), client.join("slow")
     client.receive(quick)
-    refusal(client.send, "a")
+    assert refusal(client.send, "a").reason.endswith("Some wait in default://orders for the group slow")
 
     client.receive(slow, 1)
     client.send("a")
@@ -112,7 +112,7 @@ def test_a_namespace_limits_all_its_queues_and_no_other(client):
     client.admin.update_namespace("shop", {"max_backlog": 2})
     client.send("a", queue="shop://orders")
 
-    assert "oms namespace update shop" in refusal(client.send, "b", queue="shop://misspelt").next_step
+    assert "which has no group" in refusal(client.send, "b", queue="shop://misspelt").reason
     assert client.admin.list_queues("shop") == ["shop://mails", "shop://orders"]
     client.send("b")
 
@@ -180,6 +180,18 @@ def test_a_transaction_is_refused_only_if_it_settles_nothing(client):
     assert client.admin.describe_queue(QUEUE).messages == 4
 
 
+def test_a_transaction_that_settles_cannot_overfill_another_namespace(client):
+    client.admin.create_namespace("lab")
+    fill(client, "lab://inbox")
+    client.send("in")
+    group = client.join()
+    (delivery,) = client.fetch(group)
+
+    commit = [outgoing(client, "lab://inbox")], [Settled(group.id, delivery.lease_id, None)]
+    refusal(Transactor(client.runner).commit, *commit)
+    client.ack(group, delivery)
+
+
 def test_the_repeat_of_a_stored_batch_is_answered_and_a_refused_one_is_not_remembered(client):
     client.admin.create_queue(QUEUE, 1, {"max_backlog": 1, "deduplication_window": 60})
     transactor = Transactor(client.runner)
@@ -242,7 +254,7 @@ def test_a_schedule_waits_for_room_and_says_so(client, clock):
 
     group = client.join()
     client.receive(group)
-    clock.advance(11)
+    clock.advance(0.3)
     work(client)
     assert client.receive(group) == ["tick"]
     assert client.admin.list_schedules()[0].problem is None

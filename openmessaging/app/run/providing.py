@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from openmessaging.app.declare.listener import CRON_PREFIX
-from openmessaging.model.destination import DEFAULT_NAMESPACE
+from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.errors import (
+    Code,
     OMSDestinationException,
     OMSSecurityException,
     OMSUnsupportException,
+    error,
     unless_exists,
 )
 from openmessaging.model.formats.stored import SCHEDULE_OWNERS
@@ -112,12 +114,20 @@ async def store_schedule(name: str, schedule: ScheduleDefinition, access_point: 
 async def _provide_schedules(app: Declared, access_point: AccessPoint) -> None:
     """Create or update the declared schedules. Raises the errors of `create_schedule`."""
     manager = access_point.resource_manager()
+    targets = {each.name: each.queue for each in await _visible_schedules(access_point)} if app.schedules else {}
     declared = []
     for name, (queue, body, settings) in app.schedules.items():
         # Schedules have no namespace, but functions of one name in two namespaces need one each.
         apart = name == queue and name.startswith(CRON_PREFIX) and access_point.namespace != DEFAULT_NAMESPACE
         declared.append(f"{access_point.namespace}.{name}" if apart else name)
-        await manager.create_schedule(declared[-1], queue, body, replace=True, **settings)
+        if declared[-1] in targets:
+            await _check_not_taken(declared[-1], targets[declared[-1]], queue, access_point)
+
+        try:
+            await manager.create_schedule(declared[-1], queue, body, replace=True, **settings)
+        except OMSSecurityException as refusal:
+            step = f"{refusal.next_step}. If that is another team's queue, rename the schedule: all share the names"
+            raise error(refusal.code, f"the schedule {declared[-1]}: {refusal.reason}", next_step=step) from refusal
 
     driver = await access_point.get_driver()
     always_compares = {Capability.SCHEDULE, Capability.TABLE} <= driver.capabilities
@@ -127,6 +137,28 @@ async def _provide_schedules(app: Declared, access_point: AccessPoint) -> None:
         except (OMSSecurityException, OMSUnsupportException) as refusal:
             if declared:
                 logger.warning("a schedule that is renamed or removed will not be noticed: %s", refusal)
+
+
+async def _visible_schedules(access_point: AccessPoint) -> list[ScheduleInfo]:
+    try:
+        return await access_point.resource_manager().list_schedules()
+    except OMSSecurityException, OMSUnsupportException:  # Creating them gives the better error, or works anyway.
+        return []
+
+
+async def _check_not_taken(name: str, present_queue: str, queue: str, access_point: AccessPoint) -> None:
+    """Raise `ErrorKind.ALREADY_EXISTS` if a declared schedule would replace one of an app in another namespace."""
+    namespace, _ = split_name(present_queue)
+    if namespace in (access_point.namespace, split_name(access_point.full(queue))[0]):
+        return
+
+    with suppress(OMSSecurityException, OMSUnsupportException):
+        if (await schedule_owners(access_point)).get(name):  # An app of this namespace has declared it.
+            return
+
+    reason = f"the schedule {name} belongs to the namespace {namespace}, where it sends to {present_queue}"
+    step = f"Give this app's schedule another name. If the other is no longer needed: oms schedule delete {name}"
+    raise error(Code.DESTINATION_ALREADY_EXISTS, reason, next_step=step, field="name")
 
 
 async def schedule_owners(access_point: AccessPoint) -> dict[str, str]:

@@ -54,7 +54,8 @@ def commit(
 ) -> Decision:
     """Place the batches and settle the messages, ignoring duplicates of either.
 
-    A full queue never keeps a consumer from settling. Only a route has to wait for room, and it expects that.
+    A full queue never keeps a consumer in its own namespace from settling. A route has to wait for room, and so does a
+    consumer that sends to another namespace, for which its messages are new work.
 
     Raises as `Engine.decide_send` and `passed`; `Code.BAD_PARAMETER` as `Engine.decide_ack`, and for a lease past its
     deadline even before a tick has ended it: a commit must guarantee that no other consumer got the message.
@@ -84,15 +85,13 @@ def commit(
 
 
 def _check_room(engine: Engine, batches: Sequence[OutgoingBatch], settled: Sequence[Settled]) -> None:
-    source = None
-    for each in settled:
-        group = engine.groups.get(each.group_id)
-        if group is None or not group.is_route:
-            return
-        source = group.queue
+    groups = [engine.groups[each.group_id] for each in settled if each.group_id in engine.groups]
+    draining = {group.queue.namespace for group in groups if not group.is_route}
+    source = next((group.queue for group in groups if group.is_route), None)
 
     for outgoing in batches:
-        engine.check_room(outgoing.destination, outgoing.batch.count, source)
+        if outgoing.destination.partition("://")[0] not in draining:
+            engine.check_room(outgoing.destination, outgoing.batch.count, source)
 
 
 def open_producer(state: State, now_ms: int, name: str, drawn: float) -> Entry:

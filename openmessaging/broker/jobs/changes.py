@@ -67,7 +67,7 @@ def enqueue(
     if batches:
         lets_job_run = exchanges_keys(index.queues.stem + NOTES, batches, conditions)
         for batch in batches:
-            if not lets_job_run:
+            if not lets_job_run and not conditions.is_follow_up:
                 runner.engine.check_room(batch.destination, batch.batch.count)
             draft.send(batch)
 

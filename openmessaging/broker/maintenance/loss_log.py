@@ -20,7 +20,7 @@ _CAUSES: dict[str, tuple[int, str]] = {
         "of retention_age or retention_bytes. To refuse new messages instead, set max_backlog or max_backlog_bytes",
     ),
     DropReason.PURGED: (logging.INFO, "they were purged"),
-    DropReason.SKIPPED: (logging.INFO, "a group was placed behind them"),
+    DropReason.SKIPPED: (logging.INFO, "a group was moved past them, or started after them"),
     DropReason.GROUP_DELETED: (logging.INFO, "their group was deleted"),
     QUEUE_DELETED: (logging.INFO, "their queue was deleted"),
 }

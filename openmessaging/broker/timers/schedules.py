@@ -41,6 +41,8 @@ _AT_ONCE = 500
 _AT_ONCE_BYTES = 1 << 20
 RETRY_MS = 10_000
 """Retry delay for a schedule that could not send."""
+_FULL_RETRY_MS = 250
+"""The same if its queue is full. It asks more often than senders that wait for room, or they would take all of it."""
 _SHARED = encode_shared({"bornHost": BORN_HOST})
 _SHARED_BY_EXTRAS = encode_shared({"bornHost": "manual"})
 
@@ -153,7 +155,8 @@ def fire(engine: Engine, draft: Draft) -> None:
             engine.check_room(schedule.spec.queue, 0)
             room -= _occur(draft, schedule, room)
         except OMSRuntimeException as failure:
-            engine.timetable.defer(schedule.spec.name, draft.now_ms + RETRY_MS, str(failure))
+            pause_ms = _FULL_RETRY_MS if failure.kind == ErrorKind.QUEUE_FULL else RETRY_MS
+            engine.timetable.defer(schedule.spec.name, draft.now_ms + pause_ms, str(failure))
 
 
 def _occur(draft: Draft, schedule: Schedule, room: int) -> int:

@@ -83,7 +83,9 @@ class Backlog(msgspec.Struct, frozen=True):
     bytes: int
     """The stored size of those messages. It is an estimate where they lie between settled ones."""
     refused: int = 0
-    """The number of messages that its limits have refused since the store was opened, or this node became leader."""
+    """The number of messages that its limits have refused since the store was opened, or this node became leader.
+    A message that waits for room counts once for each try.
+    """
 
 
 class NamespaceInfo(msgspec.Struct, frozen=True):

@@ -43,9 +43,7 @@ class JobConditions(msgspec.Struct, frozen=True, omit_defaults=True):
     newest_call: bytes = b""
     """If a job holds the unique key, this replaces its call."""
     is_follow_up: bool = False
-    """Whether the jobs continue a workflow that was accepted earlier, so that a full queue takes them too. It has no
-    effect together with the other conditions.
-    """
+    """Whether the jobs follow from work that was accepted earlier, so that a full queue takes them too."""
 
 
 class FinishedJob(msgspec.Struct, frozen=True):

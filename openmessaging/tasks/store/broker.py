@@ -171,7 +171,7 @@ class BrokerJobStore(QueueJobStore):
             return holder
 
         with await self._producer._pack(messages) as packed:
-            conditions = as_intercepted(conditions, messages)
+            conditions = replace(as_intercepted(conditions, messages), is_follow_up=changes.is_follow_up)
             holder = await self._broker.enqueue_jobs(queue.name, queue.group_name, packed.batches, conditions)
             if holder is not None and may_be_duplicate:
                 packed.refuse(error(Code.DESTINATION_ALREADY_EXISTS, f"the job {holder} has the same unique key"))

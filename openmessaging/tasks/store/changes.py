@@ -103,7 +103,7 @@ class Changes(msgspec.Struct):
     is_for_all: bool = False
     """Whether every consumer group depends on these jobs, because only one group knows of the steps that they begin."""
     is_follow_up: bool = False
-    """Whether these jobs continue a workflow that was accepted earlier, so that a full queue must not refuse them."""
+    """Whether these jobs follow from work that was accepted earlier, so that a full queue must not refuse them."""
 
     def __bool__(self) -> bool:
         return any(msgspec.structs.astuple(self))
