@@ -107,7 +107,8 @@ struct Backlog {
     std::int64_t messages{};
     /// The stored size of those messages. It is an estimate where they lie between settled ones.
     std::int64_t bytes{};
-    /// The number of messages that its limits have refused since the store was opened, or this node became leader.
+    /// The number of messages that its limits have refused since the store was opened, or this node became leader. A
+    /// message that waits for room counts once for each try.
     std::int64_t refused{};
 };
 
