@@ -24,6 +24,8 @@ from tests.waiting import PATIENCE, until
 
 WHOLE = "cluster", "status", "--wait", str(PATIENCE)
 PAGE = Path(__file__).parents[3] / "docs/how-to/monitor-a-cluster.md"
+RULES = Path(__file__).parents[3] / "deploy/monitoring/rules.yml"
+"""The page refers to this file for the metrics that have an alert."""
 
 
 @pytest.fixture(scope="module")
@@ -66,7 +68,7 @@ def test_a_healthy_cluster_has_every_metric_of_the_page(nodes):
     assert found["lastTerm"] == found["term"]
     assert "any one node may be stopped" in nodes.cli()(*WHOLE).stdout
     served = set(re.findall(r"^oms_cluster_\w+", get(nodes, nodes.leader(), "/metrics").text, re.MULTILINE))
-    assert served == set(re.findall(r"oms_cluster_\w+[a-z]\b", PAGE.read_text()))
+    assert served == set(re.findall(r"oms_cluster_\w+[a-z]\b", PAGE.read_text() + RULES.read_text()))
 
 
 def test_a_wrong_clock_is_reported_and_not_made_the_leaders(nodes):
