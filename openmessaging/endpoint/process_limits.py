@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import logging
+import socket
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.system.machine import limit
@@ -27,6 +30,8 @@ class SocketBudget:
     def __init__(self, files: int | None) -> None:
         self.taken = 0
         """Current number of clients."""
+        self._handshakes: dict[socket.socket, None] = {}
+        """The sockets that are in their TLS handshake, the oldest first."""
         self._warned = False
         self._process_files = limit("NOFILE")
         self._divide(files)
@@ -59,7 +64,30 @@ class SocketBudget:
                 logger.warning(text, f"{self.limit:,}", f"{self._files:,}", step)
             return False
         self.taken += 1
+        if self._handshakes:
+            self._end_excess_handshakes()
         return True
+
+    @contextmanager
+    def handshake(self, client: socket.socket) -> Iterator[None]:
+        """Count a socket during its TLS handshake. It is shut down if newer sockets need its room.
+
+        Handshakes may use the free slots, and a few sockets beyond them. They take no slot away from a client.
+        """
+        self._handshakes[client] = None
+        self._end_excess_handshakes()
+        try:
+            yield
+        finally:
+            self._handshakes.pop(client, None)
+
+    def _end_excess_handshakes(self) -> None:
+        room = max(self.limit - self.taken, 0) + 2 * self.spare
+        while len(self._handshakes) > room:
+            oldest = next(iter(self._handshakes))
+            del self._handshakes[oldest]
+            with suppress(OSError):  # The event loop owns the socket, and closes it when the handshake fails.
+                oldest.shutdown(socket.SHUT_RDWR)
 
     def leave(self) -> None:
         """Free a slot."""

@@ -12,6 +12,7 @@ from openmessaging.server.http.app import Application
 from openmessaging.server.kafka.messages import ListGroupsRequest
 from openmessaging.system import supervisor
 from tests.endpoint.security.helpers import add_user
+from tests.endpoint.security.test_tls import Files
 from tests.server.http.callbacks.receiver import Receiver
 from tests.server.http.callbacks.test_manager import section
 from tests.server.http.clients import client_of
@@ -126,6 +127,14 @@ def test_idle_http_connections_are_still_closed(faults):
 
         with socket.create_connection(("127.0.0.1", httpx.URL(server.http).port), PATIENCE) as idle:
             until(lambda: idle.recv(4096) == b"")
+
+
+def test_a_tls_port_still_accepts(faults, tmp_path):
+    files = Files(tmp_path)
+    with serving(memory(), tls=files.section, http=HTTP) as server:
+        faults.inject("tls-accept", times=2).struck(2)  # The native port and that of HTTP each have one.
+
+        assert httpx.get(f"{server.http}/healthz", verify=files.client(), timeout=PATIENCE).status_code == 200
 
 
 def test_an_http2_request_is_answered_if_its_response_cannot_be_made(server, monkeypatch):

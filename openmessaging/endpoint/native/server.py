@@ -15,13 +15,13 @@ from openmessaging.endpoint.native.connection import Connection
 from openmessaging.endpoint.native.sessions import Sessions
 from openmessaging.endpoint.native.settings import Limits
 from openmessaging.endpoint.native.state import ClientInfo, ConnectionState
+from openmessaging.endpoint.ports import Port, open_port
 from openmessaging.endpoint.process_limits import SocketBudget
 from openmessaging.endpoint.security import Security
 from openmessaging.endpoint.spi import Driver
 from openmessaging.endpoint.throttle import ReadThrottle
 from openmessaging.endpoint.timing import Timing
 from openmessaging.system import machine
-from openmessaging.system.loops import keep_accepting
 
 
 class Server:
@@ -69,21 +69,13 @@ class Server:
         """Shared by all connections, including tunnelled ones."""
         self.new_connection = partial(connection, self.state)
         self.sessions = Sessions(self.new_connection)
-        self._bound: list[asyncio.Server] = []
+        self._bound: list[Port] = []
         self._paths: list[str] = []
 
     async def listen(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Listen on TCP; returns the port. Raises OSError."""
-        loop = asyncio.get_running_loop()
-        keep_accepting()
-        bound = await loop.create_server(
-            self.new_connection,
-            host,
-            port,
-            ssl=tls,
-            backlog=1024,
-            ssl_handshake_timeout=self.state.limits.handshake if tls is not None else None,
-        )
+        state = self.state
+        bound = await open_port(self.new_connection, (host, port), tls, state.limits.handshake, state.sockets)
         self._bound.append(bound)
         chosen: int = bound.sockets[0].getsockname()[1]
         return chosen

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from openmessaging.endpoint.admission import Evict, Seat, Seating
 from openmessaging.endpoint.listener import Listener
+from openmessaging.endpoint.ports import Port, open_port
 from openmessaging.endpoint.security.identity import peer_of
 from openmessaging.endpoint.spi import Driver
 from openmessaging.model.errors import OMSRuntimeException
@@ -20,7 +21,6 @@ from openmessaging.server.http.app import Application, create
 from openmessaging.server.http.configure import forwards
 from openmessaging.server.http.protocol.http1 import Http1
 from openmessaging.server.http.protocol.request import Request
-from openmessaging.system.loops import keep_accepting
 from openmessaging.system.supervisor import detach, supervise
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class HttpListener(Listener):
         """The TCP port; once it listens, the bound one."""
         self._clients: dict[Client, str] = {}
         """The connections, each with its client's address."""
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[Port] = []
         self._loop = asyncio.get_running_loop()
         self._gone = asyncio.Event()
         cluster = app.node.cluster
@@ -117,11 +117,7 @@ class HttpListener(Listener):
 
     async def listen(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Listen on TCP; returns the port. Raises OSError."""
-        keep_accepting()
-        handshake = None if tls is None else self.app.limits.head  # Until then, no limit counts the socket.
-        server = await self._loop.create_server(
-            lambda: Http1(self), host, port, ssl=tls, backlog=1024, ssl_handshake_timeout=handshake
-        )
+        server = await open_port(lambda: Http1(self), (host, port), tls, self.app.limits.head, self._seating.sockets)
         self._servers.append(server)
         port = self.port = int(server.sockets[0].getsockname()[1])
         return port

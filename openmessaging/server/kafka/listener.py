@@ -10,6 +10,7 @@ from functools import partial
 from openmessaging.endpoint.admission import Seating
 from openmessaging.endpoint.exposition import Family, single
 from openmessaging.endpoint.listener import Listener
+from openmessaging.endpoint.ports import Port, open_port
 from openmessaging.endpoint.spi import Driver
 from openmessaging.server.config import join_address, listed
 from openmessaging.server.host import Host
@@ -20,7 +21,6 @@ from openmessaging.server.kafka.forwarding import Forwarder
 from openmessaging.server.kafka.refusals import RefusalLog
 from openmessaging.server.kafka.topics import Topics
 from openmessaging.system.heap import keep_buffers_on_heap
-from openmessaging.system.loops import keep_accepting
 
 
 class KafkaListener(Listener):
@@ -55,7 +55,7 @@ class KafkaListener(Listener):
         self.seating = Seating(node.sockets, node.config.limits.max_connections, "Kafka", "limits.max_connections")
         self.draining = False
         self._addresses, self._tls = list(addresses), tls
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[Port] = []
         node.metrics.gauges.append(self._gauges)
 
     def _gauges(self) -> Iterable[Family]:
@@ -103,13 +103,10 @@ class KafkaListener(Listener):
     async def start(self) -> None:
         """Listen. Raises OSError."""
         keep_buffers_on_heap()
-        keep_accepting()
-        handshake = None if self._tls is None else self.node.config.limits.handshake
+        handshake = self.node.config.limits.handshake
         for number, (host, port) in enumerate(self._addresses):
             connection = partial(Connection, self, number)
-            server = await asyncio.get_running_loop().create_server(
-                connection, host, port, ssl=self._tls, backlog=1024, ssl_handshake_timeout=handshake
-            )
+            server = await open_port(connection, (host, port), self._tls, handshake, self.node.sockets)
             self._servers.append(server)
             self._addresses[number] = host, server.sockets[0].getsockname()[1]
 
