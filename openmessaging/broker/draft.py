@@ -27,7 +27,7 @@ from openmessaging.broker.entry import (
     Skip,
 )
 from openmessaging.broker.group import Group
-from openmessaging.broker.queue import Partition, Queue, check_config
+from openmessaging.broker.queue import Partition, Queue, check_config, without_lifted_limits
 from openmessaging.broker.state import Contents, State
 from openmessaging.model.batch import (
     ATTRIBUTES_AT,
@@ -155,7 +155,7 @@ class Draft:
                 next_step="Delete one that is not needed",
             )
         queue_id = state.next_queue_id + len(self._created)
-        operation = CreateQueue(name, queue_id, self._next_partition_id, partitions, config)
+        operation = CreateQueue(name, queue_id, self._next_partition_id, partitions, without_lifted_limits(config))
         self._next_partition_id += partitions
         self._created[name] = operation
         self.operations.append(operation)

@@ -37,7 +37,7 @@ from openmessaging.broker.group import Cursor, Group, HeldLease, held_ranges
 from openmessaging.broker.jobs.queues import JobQueues
 from openmessaging.broker.kafka.transactions import time_out
 from openmessaging.broker.limits import claims
-from openmessaging.broker.queue import Partition, Queue, check_namespace_config
+from openmessaging.broker.queue import Partition, Queue, check_namespace_config, without_lifted_limits
 from openmessaging.broker.queue import check_config as check_queue_config
 from openmessaging.broker.receiving import dead_letter, filter_scan, key_order, reserved, throttle
 from openmessaging.broker.receiving.filter_scan import FilterScan
@@ -751,7 +751,7 @@ class Engine(State):
         if config.get("compact") and queue.priority_partitions:
             text = f"{name} has messages of several priorities and cannot be compacted"
             raise bad_argument(text, next_step="Create another queue with compact=True", field="compact")
-        return Entry(now_ms, (ops.UpdateQueue(queue.id, config),))
+        return Entry(now_ms, (ops.UpdateQueue(queue.id, without_lifted_limits(config, queue.config)),))
 
     def decide_delete_queue(self, now_ms: int, name: str) -> Entry:
         """Delete a queue and its groups. Dead-letter queues are kept, since their messages were not handled.

@@ -6,6 +6,7 @@ one non-default priority (`openmessaging.broker.receiving.priority`); the public
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -15,6 +16,7 @@ from openmessaging.broker.kafka.transaction_index import TransactionIndex
 from openmessaging.broker.receiving import reserved
 from openmessaging.filters import compile_condition
 from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
+from openmessaging.model.driver.settings import BACKLOG_LIMITS
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.kafka.batch import CONTROL
@@ -185,6 +187,15 @@ def check_namespace_config(config: dict[str, Any]) -> None:
     _check_backlog_limits(checked)
 
 
+def without_lifted_limits(config: dict[str, Any], present: Container[str] = ()) -> dict[str, Any]:
+    """Return settings without the limits on a backlog that are None, whose names earlier releases would refuse.
+
+    A change of settings keeps the None of each limit that is `present`, since that is what lifts it.
+    """
+    unset = {name for name in BACKLOG_LIMITS if config.get(name) is None and name not in present}
+    return {name: value for name, value in config.items() if name not in unset}
+
+
 def _check_backlog_limits(config: QueueConfig | NamespaceConfig) -> None:
     for field, value in (("max_backlog", config.max_backlog), ("max_backlog_bytes", config.max_backlog_bytes)):
         if value is not None and not 1 <= value <= _MAX:
@@ -233,7 +244,7 @@ class Queue:
         self.books = Books()
         """The messages that have left it and are not in the books of one of its present groups."""
         self.gauges: tuple[Gauge, ...] = ()
-        """Those of its own limits and of its namespace's, as far as there are any; soft state."""
+        """The gauges of its own limits and of its namespace's limits, if there are any. They are soft state."""
         self._turn = 0
 
     def configure(self, config: dict[str, Any]) -> None:

@@ -25,7 +25,7 @@ from openmessaging.broker.group import Cursor, Group, HeldLease
 from openmessaging.broker.kafka.sequences import Sequences
 from openmessaging.broker.kafka.transactional_ids import TransactionalIds
 from openmessaging.broker.limits import state as task_limits
-from openmessaging.broker.queue import Partition, Queue
+from openmessaging.broker.queue import Partition, Queue, without_lifted_limits
 from openmessaging.broker.receiving import filter_scan
 from openmessaging.broker.receiving.deadlines import LeaseDeadlines, WakeTimes
 from openmessaging.broker.receiving.key_order import KeyOrder
@@ -36,7 +36,6 @@ from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.broker.timers.timetable import Timetable
 from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE
 from openmessaging.model.driver.accounting import DropReason
-from openmessaging.model.driver.settings import BACKLOG_LIMITS
 from openmessaging.model.spi import GroupConfig
 
 _MANY_GROUPS = 8
@@ -206,7 +205,7 @@ class State:
             backlog.follow_namespace(self, operation.name)
 
     def _create_queue(self, operation: ops.CreateQueue, _: int) -> None:
-        queue = Queue(operation.queue_id, operation.name, without_lifted_limits(operation.config))
+        queue = Queue(operation.queue_id, operation.name, dict(operation.config))
         first = operation.first_partition_id
         self.add_queue(queue, [Partition(first + i, i, queue) for i in range(operation.partitions)])
         self.next_queue_id = max(self.next_queue_id, operation.queue_id + 1)
@@ -717,11 +716,6 @@ class State:
             partition.holes, partition.first_index = operation.holes, operation.first_index
             for gauge in partition.queue.gauges:
                 gauge.changed.add(partition)
-
-
-def without_lifted_limits(config: dict[str, Any]) -> dict[str, Any]:
-    """Return settings without the limits on a backlog that are None, whose names earlier releases would refuse."""
-    return {name: value for name, value in config.items() if value is not None or name not in BACKLOG_LIMITS}
 
 
 def merged(config: GroupConfig, changes: dict[str, Any]) -> GroupConfig:

@@ -3,8 +3,10 @@
 import pytest
 
 import openmessaging.blocking as oms
+from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.errors import OMSRuntimeException
 from openmessaging.model.driver.settings import BACKLOG_LIMITS
+from tests.broker.stores import killed, open_client
 from tests.released import FIRST, run, server, since
 from tests.servers import memory, serving
 
@@ -21,6 +23,13 @@ with oms.connect(sys.argv[1]) as mq, mq.create_producer() as producer:
         producer.send(producer.create_message("orders", b"second"))
     except Exception as failure:
         print(failure.code, "is full" in failure.reason)
+"""
+CHANGE_QUEUE = """
+import sys
+import openmessaging.blocking as oms
+
+with oms.connect(sys.argv[1]) as mq:
+    mq.resource_manager().update_queue("orders", retention_age=50)
 """
 
 
@@ -45,3 +54,14 @@ def test_an_old_client_reads_the_new_answers_and_is_refused_once(then):
 
         assert run(then, "-c", OLD_CLIENT, new.url).split() == ["1", "1", "1502", "True"]
         assert mq.resource_manager().describe_queue("orders").backlog.refused == 1
+
+
+def test_a_release_can_change_a_queue_whose_limits_were_given_as_none(then, tmp_path):
+    client = open_client(tmp_path / "store")
+    driver = BlockingEmbeddedDriver(client.store, lambda: None)
+    driver.create_queue("default://orders", 1, {"max_backlog": None})
+    driver.update_queue("default://orders", {"max_backlog_bytes": None})
+    copy = killed(client, tmp_path / "store", tmp_path / "copy")  # A clean stop would hide the log behind a snapshot.
+    client.close()
+
+    run(then, "-c", CHANGE_QUEUE, f"oms:embedded://{copy}")
