@@ -228,7 +228,8 @@ def follow_namespace(state: State, namespace: str) -> None:
 def follow_queue(state: State, queue: Queue) -> None:
     """Bring a queue's gauges in line with its settings and its groups, and have its backlog measured again."""
     own = _configure(state, queue.name, queue.config)
-    shared = state.gauges.get(queue.namespace) if counts_for_namespace(queue) else None
+    is_shared = queue.namespace in state.gauges and counts_for_namespace(queue)
+    shared = state.gauges[queue.namespace] if is_shared else None
     gauges = tuple(gauge for gauge in (own, shared) if gauge is not None)
     if not gauges and not queue.gauges:
         return
