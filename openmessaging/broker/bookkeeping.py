@@ -1,4 +1,4 @@
-"""Enters the messages that leave a group or a queue in its books (`books.py`), while an entry is applied.
+"""Counts the messages that leave a group or a queue in its books (`books.py`), while an entry is applied.
 
 Acknowledgements are the exception: `State` counts them itself, because there is one for nearly every message.
 """

@@ -32,7 +32,7 @@ class Books(msgspec.Struct, array_like=True, gc=False):
     """Messages that were settled without a lease, by a reader that stores its offset in the group."""
     dead: int = 0
     dropped: dict[str, int] = {}
-    """By `DropReason`."""
+    """The number of dropped messages for each `DropReason`."""
 
     @property
     def settled(self) -> int:
@@ -60,9 +60,9 @@ class AllBooks(msgspec.Struct, array_like=True, gc=False):
     """The books of a whole store. Those that are empty are left out."""
 
     groups: dict[int, Books] = {}
-    """By the id of the group."""
+    """The books of each group, by its id."""
     queues: dict[int, Books] = {}
-    """By the id of the queue."""
+    """The books of each queue, by its id."""
     unclaimed: dict[int, int] = {}
     """`Partition.unclaimed` by the id of the partition, unless it is the partition's start."""
 

@@ -11,7 +11,7 @@ from openmessaging.storage.files import contents, replace_whole
 from openmessaging.system import Disk
 
 COMPLETED = -3
-"""A client reads this instead of a segment's position once its backup is complete. It also ends those that fail."""
+"""A client reads this position once its backup is complete. Ending a backup does not tell whether it has failed."""
 _FILE = "last-backup"
 
 

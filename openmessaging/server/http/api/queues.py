@@ -9,10 +9,10 @@ from urllib.parse import quote
 import msgspec
 from msgspec import Meta
 
-from openmessaging.broker.queue import check_config
+from openmessaging.broker.queue import check_config, check_namespace_config
 from openmessaging.model.destination import check_namespace, full_name
 from openmessaging.model.driver.settings import NATIVE_SETTINGS, NamespaceConfig, QueueConfig
-from openmessaging.model.errors import Code, bad_argument
+from openmessaging.model.errors import Code
 from openmessaging.model.spi import Backlog, NamespaceInfo, QueueInfo
 from openmessaging.server.http.api.counts import CountsView, counts_view
 from openmessaging.server.http.api.names import InNamespace, queue_of, resources_of
@@ -139,12 +139,7 @@ async def describe_namespace(request: Request) -> NamespaceInfo:
 
 async def update_namespace(request: Request) -> NamespaceInfo:
     """PATCH /v1/namespaces/{namespace}"""
-    try:
-        msgspec.convert(request.input, NamespaceConfig)
-    except msgspec.ValidationError as cause:
-        step = f"The settings are {', '.join(NamespaceConfig.__struct_fields__)}"
-        raise bad_argument(f"namespace settings: {cause}", next_step=step) from cause
-
+    check_namespace_config(request.input)
     await resources_of(request).update_namespace(request.params["namespace"], **request.input)
     return await describe_namespace(request)
 

@@ -13,10 +13,10 @@ from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry
 from openmessaging.broker.kafka import decisions
 from openmessaging.endpoint.security.grants import Action
-from openmessaging.endpoint.security.quotas import Content, content_of
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.batch import CheckedBatch, check, records, with_append_time
 from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.model.queue_content import Content, content_of
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import settings
 from openmessaging.server.kafka.client import Client
