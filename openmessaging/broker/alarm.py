@@ -25,11 +25,6 @@ class Alarm:
         self.on_urgent: Wake = do_nothing
         """Called when messages were staged and no sender will sync them."""
 
-    def set_back(self, by_ms: int) -> None:
-        """Move deadlines earlier after the wall clock was set back."""
-        self._not_before_ms = 0
-        self._engine.set_back(by_ms)
-
     def next_ms(self) -> int | None:
         """The next due time in ms; may be in the past."""
         try:

@@ -9,7 +9,18 @@ from functools import partial
 from openmessaging.broker.contents import StoredContents
 from openmessaging.broker.draft import Limits
 from openmessaging.broker.engine import Engine, Random
-from openmessaging.broker.entry import Compact, DeleteQueue, Entry, Generation, SetBack, Trim, decode
+from openmessaging.broker.entry import (
+    Compact,
+    DeleteQueue,
+    Entry,
+    Extend,
+    Generation,
+    Lease,
+    Retry,
+    SetBack,
+    Trim,
+    decode,
+)
 from openmessaging.broker.jobs.index import JobIndex
 from openmessaging.broker.reindex import index_compaction, rebuild_indexes
 from openmessaging.broker.timers import delays
@@ -19,6 +30,8 @@ from openmessaging.storage.files import failed
 from openmessaging.storage.index import IndexDamaged, PartitionIndexes
 from openmessaging.storage.interface import Storage, StoredEntry
 from openmessaging.storage.timer_index import TimerIndex
+
+_SETS_DEADLINES = (Lease, Retry, Extend, SetBack)
 
 
 class Applier:
@@ -50,6 +63,8 @@ class Applier:
         self.job_index = JobIndex(storage, contents)
         self.applied = -1
         """The index of the last entry applied."""
+        self.latest_ms = 0
+        """The latest time of the entries since the last one that has set a deadline, including that one."""
         self.stale: set[int] = set()
         """Ids of the partitions whose index must be rebuilt."""
         if snapshot is not None:
@@ -82,11 +97,13 @@ class Applier:
         """Apply the next entry, with the changes of the index that its writer made once it was durable."""
         engine = self.engine
         engine.durable = index = stored.index
+        self.latest_ms = max(self.latest_ms, entry.now_ms)
         for operation in entry.operations:
             if operation.__class__ is DeleteQueue:  # first: afterwards its partitions are unknown
                 self._drop_indexes(operation.queue_id)
-            elif operation.__class__ is SetBack:
-                self.indexes.note_jump(Jump(entry.now_ms + operation.by_ms, entry.now_ms))
+            elif isinstance(operation, _SETS_DEADLINES):
+                self._follow_clock(operation, entry.now_ms)
+
         copies = engine.apply_entry(entry, index, stored.body_position, spans, self.indexes.add, stored.body)
         self.applied = index
         if copies and _copies_are_current(engine, entry, index):
@@ -100,6 +117,14 @@ class Applier:
             elif operation.__class__ is Compact and operation.partition_id in engine.partitions:
                 with self._changing_index(operation.partition_id):
                     index_compaction(self.storage, self.indexes, engine.partitions[operation.partition_id], index)
+
+    def _follow_clock(self, operation: Lease | Retry | Extend | SetBack, now_ms: int) -> None:
+        """Note that the deadlines follow the clock of an entry, and tell the indexes if that clock was set back."""
+        self.latest_ms = now_ms
+        if isinstance(operation, SetBack):
+            self.indexes.note_jump(Jump(now_ms + operation.by_ms, now_ms))
+        elif isinstance(operation, Extend):
+            self.indexes.note_jump(Jump(now_ms + operation.set_back_ms, now_ms))
 
     def repair(self) -> None:
         """Rebuild the stale indexes and timers from the applied entries. Raises `Code.STORAGE_SERVICE_ERROR`."""

@@ -155,7 +155,7 @@ class Settle(Operation, tag=10, frozen=True, omit_defaults=True):
     lease_id: int
     ranges: list[tuple[int, int]] | None = None
     reason: str = ""
-    """Set if the offsets have no message to acknowledge."""
+    """If the offsets have no message to acknowledge, the books count them under this reason."""
 
 
 class Retry(Operation, tag=11, frozen=True):
@@ -167,11 +167,13 @@ class Retry(Operation, tag=11, frozen=True):
     counted: bool = True
 
 
-class Extend(Operation, tag=12, frozen=True):
+class Extend(Operation, tag=12, frozen=True, omit_defaults=True):
     """Change a lease's deadline."""
 
     lease_id: int
     deadline_ms: int
+    set_back_ms: int = 0
+    """If this is set, there is no lease, and the operation does what `SetBack` does. See `set_back`."""
 
 
 class ReleaseAll(Operation, tag=13, frozen=True):
@@ -188,7 +190,7 @@ class Seek(Operation, tag=14, frozen=True, omit_defaults=True):
     partition_id: int
     offset: int
     reason: str = ""
-    """For the messages that it passes. By default they were skipped."""
+    """The books count the messages that it passes under this reason. By default they were skipped."""
 
 
 class Trim(Operation, tag=15, frozen=True, omit_defaults=True):
@@ -197,7 +199,7 @@ class Trim(Operation, tag=15, frozen=True, omit_defaults=True):
     partition_id: int
     start: int
     reason: str = ""
-    """For those that are not settled."""
+    """The books count the unsettled messages among them under this reason."""
 
 
 class CreateDelayedPartition(Operation, tag=20, frozen=True):
@@ -214,7 +216,7 @@ class Leave(Operation, tag=21, frozen=True, omit_defaults=True):
     partition_id: int
     offsets: list[int]
     reason: str = ""
-    """Set unless this entry stores the messages again."""
+    """The books count the messages under this reason. It is empty if this entry stores them again."""
 
 
 class Expiring(Operation, tag=22, frozen=True):
@@ -353,7 +355,7 @@ class Skip(Operation, tag=41, frozen=True, omit_defaults=True):
     """Messages of this entry that all other groups are to skip. It is a field, not an operation, because a redrive must
     work during a rolling upgrade: releases up to 0.2 ignore the field, and deliver to every group."""
     reason: str = ""
-    """By default the messages were filtered."""
+    """The books count the messages under this reason. By default they were filtered."""
 
 
 class Throttle(Operation, tag=42, frozen=True):
@@ -480,6 +482,15 @@ class SetBack(Operation, tag=81, frozen=True):
     """Move lease deadlines and retries earlier: the leader's clock is behind the one that set them."""
 
     by_ms: int
+
+
+def set_back(by_ms: int, *, replicated: bool) -> SetBack | Extend:
+    """Return the operation that moves all deadlines earlier after the clock was set back.
+
+    0.1.0 would take a `SetBack` for damage, so a single node extends a lease that does not exist. Releases up to 0.5
+    ignore that, and leave the deadlines where they are, as in a log of their own.
+    """
+    return SetBack(by_ms) if replicated else Extend(0, 0, by_ms)
 
 
 class Reclaim(Operation, tag=82, frozen=True):

@@ -13,7 +13,7 @@ from openmessaging.broker import books
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.contents import Damaged
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry, Retry, SetBack, SkipLeases
+from openmessaging.broker.entry import Entry, Retry, SkipLeases
 from openmessaging.broker.runner import Release, Runner
 from openmessaging.broker.store import Store
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSTimeOutException, error
@@ -108,9 +108,6 @@ class LeaderRunner(Runner):
     def _repair_index_locked(self, partition_id: int) -> None:
         self._repaired[partition_id] = self.storage.max_index()
         super()._repair_index_locked(partition_id)
-
-    def _set_back_locked(self, by_ms: int) -> None:
-        self.stage_locked(Entry(self.clock.now_ms(), (SetBack(by_ms),)))  # the followers have the deadlines too
 
 
 class UpgradedFollowers:

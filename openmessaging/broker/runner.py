@@ -30,7 +30,17 @@ from openmessaging.broker.committer import Committer
 from openmessaging.broker.committer import Release as Release
 from openmessaging.broker.contents import Damaged, Found
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import HELD_IN_MEMORY, AnyOperation, Entry, Lease, Retry, Settle, encode, encode_before
+from openmessaging.broker.entry import (
+    HELD_IN_MEMORY,
+    AnyOperation,
+    Entry,
+    Lease,
+    Retry,
+    Settle,
+    encode,
+    encode_before,
+    set_back,
+)
 from openmessaging.broker.fast_path import Attach, FastPath
 from openmessaging.broker.group import Group
 from openmessaging.broker.jobs import dropping
@@ -721,7 +731,7 @@ class Runner:
         back_ms = self._clock_offset_ms - offset_ms
         self._clock_offset_ms = offset_ms
         if back_ms > SET_BACK_MS:
-            self._set_back_locked(round(back_ms))
+            self._set_back_locked(round(back_ms), now_ms)
             self._rewind = Rewind(self.engine, round(back_ms))
         elif back_ms == -inf:  # The first tick: the clock may have been set back before, or be behind an old leader's.
             self._rewind = Rewind(self.engine, 0)
@@ -772,8 +782,14 @@ class Runner:
             times = self.engine.next_deadline(), self.alarm.next_ms()
         return min((each for each in times if each is not None), default=None)
 
-    def _set_back_locked(self, by_ms: int) -> None:
-        self.alarm.set_back(by_ms)
+    def _set_back_locked(self, by_ms: int, now_ms: int) -> None:
+        """Move the deadlines through the log, so that followers and a replay move them too."""
+        try:
+            self.stage_locked(Entry(now_ms, (set_back(by_ms, replicated=self.replicated),)))
+        except OMSRuntimeException:
+            if self.replicated:
+                raise
+            self.engine.set_back(by_ms)  # The disk has no byte left. The next snapshot saves the new deadlines.
 
     def _rewind_schedules(self, rewind: Rewind, now_ms: int) -> None:
         """Do one step of adjusting the schedules to a clock that was set back."""

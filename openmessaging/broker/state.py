@@ -573,7 +573,9 @@ class State:
                     cursor.keys = None  # it holds due times too, so rebuild it
 
     def _extend(self, operation: ops.Extend, _: int) -> None:
-        if (lease := self.leases.get(operation.lease_id)) is not None:
+        if operation.set_back_ms:
+            self.set_back(operation.set_back_ms)
+        elif (lease := self.leases.get(operation.lease_id)) is not None:
             self._copy_for_snapshots(lease)
             lease.deadline_ms = operation.deadline_ms
             lease.grace_until_ms = 0

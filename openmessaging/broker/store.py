@@ -21,7 +21,7 @@ from openmessaging.broker.draft import Limits
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, OpenProducer, Retry, SkipLeases
 from openmessaging.broker.group import Group
-from openmessaging.broker.maintenance.clock_jumps import follow_last_entry
+from openmessaging.broker.maintenance.clock_jumps import follow_log, note_time_of_snapshot
 from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.maintenance import Maintenance
 from openmessaging.broker.options import StoreOptions as StoreOptions
@@ -172,11 +172,12 @@ def open_store(
         if signer is not None:
             signer.check(storage)
         applier = load_state(disk, directory, storage, found, options, chance, clock)
+        note_time_of_snapshot(applier)
         applier.replay(storage.max_index())
         storage.keep_headroom()
         runner = Runner(storage, applier, clock, durable=options.flush == "always")
         downtime.extend_leases(runner, opening_ms)
-        follow_last_entry(runner)
+        follow_log(runner, applier.latest_ms)
         left, lasts = in_flight.left_behind(disk, directory)
         take_over(runner, left)
         in_flight.forget(disk, directory)

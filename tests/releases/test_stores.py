@@ -27,7 +27,7 @@ from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.storage.inspect import verify
 from openmessaging.testing.servers import LocalCluster
 from tests.broker.receiving.test_downtime import HOLDER, lease_one
-from tests.broker.stores import killed, open_client
+from tests.broker.stores import QUEUE, killed, open_client
 from tests.released import FIFTH, FIRST, FOURTH, ROOT, SECOND, THIRD, environment, oms, released, run, server, since
 from tests.releases.test_programs import assert_kept
 from tests.server.http.binding.requests import consuming, produce
@@ -439,3 +439,26 @@ def test_benchmark_results_are_read_and_reported_with_new_ones(then: Path, tmp_p
     oms(ROOT, "bench", "report", str(folder))
     _, *runs = (folder / "results.csv").read_text().splitlines()
     assert len(runs) == 2
+
+
+@pytest.mark.parametrize("then", since(FIRST), indirect=True)
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_a_release_reads_a_store_whose_clock_was_set_back(then: Path, tmp_path: Path, is_closed: bool) -> None:
+    clock = SimulatedClock()
+    client = open_client(tmp_path / "store", clock=clock)
+    client.send("before")
+    client.maintain()
+    if is_closed:
+        client.close()
+    clock.jump(-60)
+    if is_closed:
+        client = open_client(tmp_path / "store", clock=clock)
+
+    client.maintain()
+    client.send("after")
+    copy = killed(client, tmp_path / "store", tmp_path / "copy")
+    client.close()
+
+    program = "import sys; from openmessaging.blocking import connect\nwith connect(sys.argv[1]) as mq: "
+    program += "print(mq.resource_manager().describe_queue(sys.argv[2]).messages)"
+    assert run(then, "-c", program, f"oms:embedded://{copy}", QUEUE).split() == ["2"]

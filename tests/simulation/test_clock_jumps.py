@@ -1,6 +1,6 @@
 import pytest
 
-from openmessaging.broker.alarm import Alarm
+from openmessaging.broker.state import State
 from openmessaging.simulation.seeds import run_seed
 from tests.simulation.clock_jumps import ClockJumpsRun
 from tests.simulation.seeding import finds, seeds
@@ -17,5 +17,5 @@ def test_a_seed_replays_exactly() -> None:
 
 
 def test_a_clock_that_is_not_looked_at_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Alarm, "set_back", lambda *_: None)
+    monkeypatch.setattr(State, "set_back", lambda *_: None)
     assert finds(ClockJumpsRun, within=60)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Literal
 
@@ -263,8 +263,7 @@ class Maintenance:
         if self._runner.commit_at == _AT_ONCE:
             self._commit()
         runner.storage.prepare()
-        if self._clock_jumps.check() and not runner.replicated:
-            self._save_after_jump()
+        self._clock_jumps.check()
         if self.signer is not None:
             if full_round:
                 with runner.lock:
@@ -276,14 +275,6 @@ class Maintenance:
                 self._do_periodic_work()
         finally:  # A snapshot may have failed for lack of the space that this frees.
             self._clean_and_index(full_round)
-
-    def _save_after_jump(self) -> None:
-        """Write a snapshot with the new time, since a single node's log does not say that its deadlines were moved."""
-        runner = self._runner
-        with suppress(OMSRuntimeException):  # On a full disk, the rest of the round may make room.
-            with runner.lock:
-                runner.stage_locked(Entry(runner.tick_locked()))
-            self.snapshot()
 
     def _do_periodic_work(self) -> None:
         runner = self._runner

@@ -180,6 +180,36 @@ def test_a_lease_and_a_retry_keep_their_length(site):
     assert sorted(bodies(site.client.fetch(group))) == ["leased", "retried"]
 
 
+@pytest.mark.parametrize("has_snapshot", [False, True])
+@pytest.mark.parametrize("was_noticed", [False, True])
+def test_a_retry_keeps_its_length_across_a_crash_just_after_the_step(tmp_path, was_noticed, has_snapshot):
+    site = Single(tmp_path)
+    site.client.send("retried")
+    group = site.client.join(initial=0)
+    [delivery] = site.client.runner.receive(group, 1, 1 << 20, None, True)
+    site.client.nack(group, delivery, delay=30)
+    if has_snapshot:
+        site.client.store.maintenance.snapshot()
+
+    site.clock.jump(-MONTH)
+    if was_noticed:
+        assert site.client.fetch(group) == []
+    site.client.send("later")
+
+    for name in ("first", "second"):  # The second start must not move the retry again.
+        copy = killed(site.client, site.directory, tmp_path / name)
+        site.client.close()
+        site.directory = copy
+        site.client = open_client(copy, clock=site.clock)
+
+    group = site.client.join(invisible_time=HOUR, initial=0)
+    site.wait(29)
+    assert bodies(site.client.fetch(group)) == ["later"]
+    site.wait(2)
+    assert bodies(site.client.fetch(group)) == ["retried"]
+    site.close()
+
+
 def test_a_deduplication_window_keeps_its_length(site):
     def send():
         driver(site).commit([OutgoingBatch(QUEUE, 0, site.client.batch("a"), unique=Unique(key="k"))], [])
