@@ -42,6 +42,7 @@ older_ones_at_night = pytest.mark.parametrize("then", since(SECOND, costly=True)
 ADDED_IN_SIXTH = [
     # 0.5.0 ignores these, and refuses the others: see `tests/broker/test_backlog_limits.py`.
     *("Settle.reason", "Skip.reason", "Seek.reason", "Trim.reason", "Leave.reason", "_State.books"),
+    "Extend.set_back_ms",
     *("UpdateNamespace", "_State.namespace_configs", "QueueConfig.max_backlog", "QueueConfig.max_backlog_bytes"),
 ]
 """Structs and fields that a store keeps and 0.5.0 does not know."""

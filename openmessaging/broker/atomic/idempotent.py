@@ -6,6 +6,7 @@ State in memory, in the log and in snapshots, bounded: per producer and queue th
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from itertools import islice
 from typing import NamedTuple
 
@@ -13,6 +14,7 @@ import msgspec
 
 from openmessaging.broker.entry import OpenProducer, RecordDeduplication
 from openmessaging.broker.paged_dict import PagedDict
+from openmessaging.broker.queue import Queue
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.spi import Original, Unique
 from openmessaging.storage.clock_watch import JUMP_MS
@@ -97,8 +99,17 @@ class Deduplication:
         """The next to be evicted comes first."""
         self.keys: dict[str, PagedDict[str, Place]] = {}
         """By queue; the oldest comes first."""
-        self.corrected_ms: int | None = None
-        """When the clock last jumped. The window of a key that is dated in the future counts from then. Soft state."""
+        self._corrected_ms: int | None = None
+        """When the clock last jumped; soft state."""
+        self._ends_at_correction: dict[str, list[int]] = {}
+        """The ends of the partitions at that time, for each queue with keys."""
+
+    def follow_clock(self, now_ms: int, queues: Mapping[str, Queue]) -> None:
+        """After a jump of the clock, count the windows of the keys that are dated in the future from now."""
+        self._corrected_ms = now_ms
+        self._ends_at_correction = {
+            name: [each.end for each in queue.partitions] for name, queue in queues.items() if name in self.keys
+        }
 
     def find(self, queue: str, unique: Unique, count: int, now_ms: int, window_ms: int) -> Place | None:
         """The location of an earlier duplicate, or None. Keys older than the window are ignored.
@@ -123,13 +134,19 @@ class Deduplication:
         if unique.key is not None:
             keys = self.keys.get(queue)
             place = keys.get(unique.key) if keys else None
-            if place is not None and self._stored_ms(place, now_ms) >= now_ms - window_ms:
+            if place is not None and self._stored_ms(queue, place, now_ms) >= now_ms - window_ms:
                 return place
         return None
 
-    def _stored_ms(self, place: Place, now_ms: int) -> int:
-        if self.corrected_ms is not None and place.store_ms > now_ms + JUMP_MS:
-            return self.corrected_ms
+    def _stored_ms(self, queue: str, place: Place, now_ms: int) -> int:
+        """Return when a key was stored. A wrong date must not count again once the clock has really reached it."""
+        if self._corrected_ms is None:
+            return place.store_ms
+
+        ends = self._ends_at_correction.get(queue, ())
+        is_before_correction = place.partition < len(ends) and 0 <= place.offset < ends[place.partition]
+        if is_before_correction or place.store_ms > now_ms + JUMP_MS:
+            return min(place.store_ms, self._corrected_ms)
         return place.store_ms
 
     def kept_since(self, queue: str, oldest_ms: int, limit: int) -> int:
@@ -191,6 +208,7 @@ class Deduplication:
     def forget_queue(self, queue: str) -> None:
         """Drop the state of a deleted queue."""
         self.keys.pop(queue, None)
+        self._ends_at_correction.pop(queue, None)
         for named in self.producers.values():
             named.queues.pop(queue, None)
 

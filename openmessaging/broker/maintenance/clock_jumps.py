@@ -58,5 +58,5 @@ class ClockJumps:
         runner = self._runner
         with runner.lock:
             now_ms = runner.clock.now_ms()
-            runner.engine.once.corrected_ms = now_ms
+            runner.engine.once.follow_clock(now_ms, runner.engine.queues)
             runner.engine.prepared.follow_clock(now_ms)

@@ -226,6 +226,21 @@ def test_a_deduplication_window_keeps_its_length(site):
     assert send() == 2
 
 
+def test_a_key_does_not_count_again_when_its_wrong_time_has_come(site):
+    def send():
+        driver(site).commit([OutgoingBatch(QUEUE, 0, site.client.batch("a"), unique=Unique(key="k"))], [])
+        return len(site.client.browse())
+
+    site.client.admin.create_queue(QUEUE, 1, {"deduplication_window": 10 * MINUTE})
+    site.go_wrong(60 * MINUTE)
+    send()
+    site.correct()
+
+    site.wait(61 * MINUTE)
+    assert send() == 2
+    assert send() == 2
+
+
 def test_a_prepared_message_is_checked_and_given_up_in_time(site):
     site.go_wrong(MONTH)
     batch = OutgoingBatch(QUEUE, 0, site.client.batch("a"))
