@@ -1,8 +1,8 @@
 -- Jobs whose messages are taken away before their end. Such a job's row is replaced by one in the state `unknown`, whose
 -- `error` is the reason. So all that concerns ids, keys and workflows treats it as gone, in clients of any version.
 
--- How many dropped jobs a queue remembers, for a day each.
-CREATE FUNCTION max_dropped_jobs() RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT 100000';
+-- How many dropped jobs a queue remembers, for a day each. A purge writes their rows while it locks the queue.
+CREATE FUNCTION max_dropped_jobs() RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT 20000';
 
 CREATE FUNCTION drop_job(_queue text, _id text, _reason text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -41,6 +41,14 @@ DECLARE
     _has_dropped boolean = false;
     _job record;
 BEGIN
+    -- A purge has mostly taken all such rows before, and reading a million messages would take long.
+    PERFORM FROM job_rows
+    WHERE queue = _queue.name AND state IN ('cancelled', 'retrying', 'running', 'waiting') AND since_ms >= 0
+    ORDER BY state, since_ms LIMIT 1;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+
     FOR _job IN
         SELECT id, state, message_offset FROM messages, job_that_needs(_queue.name, fields)
         WHERE queue_id = _queue.id AND partition = _partition AND message_offset BETWEEN _first AND _end - 1

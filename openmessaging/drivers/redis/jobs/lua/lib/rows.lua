@@ -7,7 +7,7 @@
 
 local ENDED = {done = true, failed = true, cancelled = true, unknown = true}
 local REDRIVE = 'redrive' -- the group that settles dead letters
-local MAX_DROPS = 100000 -- how many dropped jobs a queue remembers, for a day each
+local MAX_DROPS = 20000 -- how many dropped jobs a queue remembers, for a day each
 local IMPORT_LAG = 2000 -- the ms by which the records in another slot may be ahead of the rows
 
 local Index = {}
