@@ -48,8 +48,9 @@ class Player:
             fields = {name: getattr(operation, name) for name in operation.__struct_fields__}
             if isinstance(operation, CreateQueue | CreateGroup):
                 fields.pop("config")
-            if fields.get("reason") == "":
-                del fields["reason"]
+            for name in ("reason", "set_back_ms"):
+                if name in fields and not fields[name]:
+                    del fields[name]
             text = " ".join(f"{name}={value}" for name, value in fields.items())
             lines.append(f"{type(operation).__name__} {text}".rstrip())
         for placed, batch in zip(entry.placed, entry.batches, strict=True):

@@ -34,7 +34,7 @@ def test_describe(oms_cli: Oms) -> None:
     oms_cli("send", "orders", "a", "b")
     oms_cli("receive", "orders", "--group", "g", "--timeout", "0")
     text = oms_cli("queue", "describe", "orders").stdout
-    assert "partition 0  offsets 0 to 2" in text
+    assert "partition 0   offsets 0 to 2" in text
     info = oms_cli.json("queue", "describe", "default://orders")
     assert (info["messages"], info["groups"]) == (2, ["g"])
     assert oms_cli.error("queue", "describe", "nothing")["code"] == 1404

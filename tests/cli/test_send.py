@@ -161,7 +161,7 @@ def test_delayed_and_expiring(oms_cli: Oms) -> None:
     assert oms_cli("receive", "orders", "--group", "g", "--max", "9").stdout == "long\n"
     assert len(oms_cli.json("delayed", "list", "orders")) == 2
     assert oms_cli.json("queue", "describe", "orders")["expired"] == 1
-    assert "expired      1\n" in oms_cli("queue", "describe", "orders").stdout
+    assert "expired       1\n" in oms_cli("queue", "describe", "orders").stdout
 
 
 def test_a_delayed_message_has_no_offset(oms_cli: Oms) -> None:

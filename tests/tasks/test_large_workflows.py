@@ -119,8 +119,8 @@ async def test_a_workflow_whose_sender_fails_between_two_sends_is_cancelled(monk
     monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
     send_parts = BrokerJobStore._send_parts
 
-    async def lose_the_last_part(store, parts):
-        await send_parts(store, parts[:-1] or parts)
+    async def lose_the_last_part(store, queue, parts, **named):
+        await send_parts(store, queue, parts[:-1] or parts, **named)
 
     monkeypatch.setattr(BrokerJobStore, "_send_parts", lose_the_last_part)
     with serving(memory(), {}, Limits(max_frame_bytes=100_000)) as server:

@@ -1,6 +1,7 @@
 """Each `TypedDict` of keyword arguments says the same as the table, Struct or signature that it mirrors."""
 
 import inspect
+from datetime import timedelta
 from typing import get_type_hints
 
 import pytest
@@ -35,7 +36,9 @@ def test_the_headers_are_those_of_the_standard_that_a_sender_sets():
 def test_a_send_takes_what_create_message_takes():
     fields = get_type_hints(keywords.MessageFields)
     assert fields == options_of(oms.Producer.create_message) | get_type_hints(keywords.MessageHeaders)
-    assert fields | {"connection": object} == options_of(oms.AccessPoint.send) | get_type_hints(keywords.SendHeaders)
+
+    sending = {"connection": object, "wait_for_room": float | timedelta}
+    assert fields | sending == options_of(oms.AccessPoint.send) | get_type_hints(keywords.SendHeaders)
 
 
 def test_a_schedule_takes_the_headers_that_it_does_not_refuse():
