@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
 from itertools import count
 from weakref import WeakKeyDictionary
 
 import msgspec
 
 from openmessaging.runtime.slots import Slots
+from openmessaging.system.release import release
 
 _MEMORY_STEP = 0.1
 """The share by which the memory must have changed to be reported anew. Our own brokers audit each new report."""
@@ -47,7 +47,7 @@ class Reporter:
         if abs(used_bytes - self._reported_bytes) > _MEMORY_STEP * self._reported_bytes:
             self._reported_bytes = used_bytes
 
-        report = WorkerReport(self._slots, self._pool, _release(), self._reported_bytes)
+        report = WorkerReport(self._slots, self._pool, release(), self._reported_bytes)
         return msgspec.json.encode(report).decode()
 
 
@@ -58,10 +58,3 @@ def read_report(text: str) -> WorkerReport | None:
         if 0 < report.slots < 1 << 31 and 0 <= report.memory_bytes < 1 << 53:
             return report
     return None
-
-
-@cache
-def _release() -> str:
-    from importlib.metadata import version  # A process that only sends needs none of it.
-
-    return version("openmessaging")

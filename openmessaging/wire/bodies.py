@@ -11,7 +11,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from enum import IntEnum
-from functools import cache
 from typing import Any
 
 import msgspec
@@ -32,6 +31,7 @@ from openmessaging.model.errors import (
 )
 from openmessaging.model.spi import OutgoingBatch, Placement, Unique
 from openmessaging.model.timing import Timing
+from openmessaging.system.release import release
 from openmessaging.wire.frames import KIND_NAMES, Kind, ProtocolError
 
 MAGIC = "OMS"
@@ -52,12 +52,9 @@ _CLASSES = {
 }
 
 
-@cache
 def software() -> str:
-    """Return this library's name and version, for the peer's logs. Cached, since it scans the installed packages."""
-    from importlib.metadata import version
-
-    return f"openmessaging for Python {version('openmessaging')}"
+    """Return this library's name and version, for the peer's logs."""
+    return f"openmessaging for Python {release()}"
 
 
 class Body(msgspec.Struct, array_like=True, gc=False, eq=True):

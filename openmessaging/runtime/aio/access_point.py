@@ -37,6 +37,7 @@ from openmessaging.runtime.rpc import Request
 from openmessaging.runtime.shared_failure import SharedFailure
 from openmessaging.runtime.state import ServiceState, not_started
 from openmessaging.runtime.transaction_check import CheckFunction, TransactionStateCheckListener
+from openmessaging.system.release import release
 
 # These are imported by the methods that create them, so that a program which only sends starts sooner.
 if TYPE_CHECKING:
@@ -140,12 +141,7 @@ class AccessPoint(Openable):
     @property
     def version(self) -> str:
         """The version of this library."""
-        from importlib.metadata import PackageNotFoundError, version
-
-        try:
-            return version("openmessaging")
-        except PackageNotFoundError:
-            return "UnKnown"
+        return release()
 
     @property
     def url(self) -> str:

@@ -38,6 +38,7 @@ from openmessaging.runtime.threads.lifecycle import Service
 from openmessaging.runtime.threads.primitives import Driver, Lock, current_scope, finalize, with_usage_errors
 from openmessaging.runtime.threads.producing.producer import Producer
 from openmessaging.runtime.transaction_check import CheckFunction, TransactionStateCheckListener
+from openmessaging.system.release import release
 
 # These are imported by the methods that create them, so that a program which only sends starts sooner.
 if TYPE_CHECKING:
@@ -141,12 +142,7 @@ class AccessPoint(Openable):
     @property
     def version(self) -> str:
         """The version of this library."""
-        from importlib.metadata import PackageNotFoundError, version
-
-        try:
-            return version("openmessaging")
-        except PackageNotFoundError:
-            return "UnKnown"
+        return release()
 
     @property
     def url(self) -> str:

@@ -1,10 +1,11 @@
 """Whether the workers suffice."""
 
-from importlib.metadata import version
+from importlib.metadata import PackageNotFoundError, version
 
 import pytest
 
 import openmessaging as oms
+from openmessaging.system.release import release
 from openmessaging.tasks import presence
 from openmessaging.tasks.admin.bulk import Action, change_matching
 from openmessaging.tasks.admin.capacity import capacity_by_queue
@@ -100,3 +101,16 @@ def test_what_is_no_report_is_passed_over(text):
 
 def test_a_report_of_a_later_release_may_have_more():
     assert read_report('{"slots":2,"pool":0,"release":"9","memory_bytes":0,"cpu":1}').slots == 2
+
+
+async def test_a_worker_runs_without_the_metadata_of_an_installed_package(billing, monkeypatch, request):
+    def missing(name):
+        raise PackageNotFoundError(name)
+
+    monkeypatch.setattr("importlib.metadata.version", missing)
+    release.cache_clear()
+    request.addfinalizer(release.cache_clear)
+
+    async with billing.app:
+        [worker] = await until_async(lambda: workers_of(billing))
+        assert worker.report.release == "UnKnown"
