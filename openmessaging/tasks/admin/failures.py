@@ -12,7 +12,9 @@ import msgspec
 
 from openmessaging.model.jobs.call import GROUP
 from openmessaging.model.jobs.types import INTERRUPTED, Intervals, JobRow, JobState
+from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.catalog import Catalog, QueuedRow
+from openmessaging.tasks.options import KEEP_RESULTS
 from openmessaging.tasks.store.interface import JobFilter, JobQueue, JobStore
 
 _ROWS = 2000
@@ -30,7 +32,8 @@ class TaskFailures(msgspec.Struct, rename="camel"):
     task: str
     """The name of the task."""
     failing_since_timestamp: int | None
-    """The first failed attempt after the latest success, in milliseconds since the epoch. Null if none followed it."""
+    """The first failed attempt after the latest success, in milliseconds since the epoch. Null if none followed it.
+    If no success is kept, only the last day counts."""
     retrying_since_timestamp: int | None
     """The first failed attempt of the jobs that have attempts left, if any, in milliseconds since the epoch."""
     last_failure_timestamp: int
@@ -42,7 +45,7 @@ class TaskFailures(msgspec.Struct, rename="camel"):
     retried: list[int]
     """For each interval, the failed attempts that were not their job's last."""
     complete: bool
-    """False if there were too many jobs to read. Then the failures may have begun earlier, and be more."""
+    """False if some jobs were left out. Then the failures may have begun earlier, and be more."""
 
 
 class _Failure(NamedTuple):
@@ -85,6 +88,8 @@ class _TaskReader:
         self._row_limit = max(int(_ROWS * share), _FEWEST_ROWS)
         self._history_limit = max(int(_HISTORIES * share), _FEWEST_HISTORIES)
         self._is_complete = True
+        self._has_older_jobs = False
+        """Whether a list of jobs went on before the time that was asked for."""
 
     async def read(self, intervals: Intervals) -> TaskFailures | None:
         """Return the task's failures, or None if none of its jobs has a failed attempt."""
@@ -93,13 +98,20 @@ class _TaskReader:
             return None
 
         success_ms = await self._last_success_ms()
-        jobs += await self._list_jobs(JobState.FAILED, after_ms=min(success_ms, intervals.start_ms))
-        failures = await self._failures_of(jobs, success_ms)
+
+        # Failed jobs outlast results, so an old failure may have been followed by successes that are forgotten.
+        no_success_after_ms = success_ms or now_ms() - int(KEEP_RESULTS * 1000)
+        jobs += await self._list_jobs(JobState.FAILED, after_ms=min(no_success_after_ms, intervals.start_ms))
+        failures = await self._failures_of(jobs, no_success_after_ms)
         if not failures:
             return None
 
         latest = max(failures, key=lambda each: each.at_ms)
-        after_success = [each.at_ms for each in failures if each.at_ms > success_ms]
+        after_success = [each.at_ms for each in failures if each.at_ms > no_success_after_ms]
+        has_older_failures = self._has_older_jobs or len(after_success) < len(failures)
+        if after_success and has_older_failures and not success_ms:
+            self._is_complete = False
+
         unresolved = [each.at_ms for each in failures if each.job_state is not JobState.FAILED]
         return TaskFailures(
             self._task,
@@ -135,7 +147,10 @@ class _TaskReader:
             page = await self._store.page(queue, JobFilter(state, self._task, limit, rows[-1].cursor if rows else ""))
             recent = [row for row in page.jobs if row.since_ms > after_ms]
             rows += recent
-            if not page.more or len(recent) < len(page.jobs):
+
+            has_older_jobs = len(recent) < len(page.jobs)
+            self._has_older_jobs |= has_older_jobs
+            if has_older_jobs or not page.more:
                 return rows
 
             limit = self._row_limit - len(rows) if recent else 0

@@ -3,8 +3,10 @@
 import pytest
 
 import openmessaging as oms
+from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.admin import failures
 from openmessaging.tasks.admin.statistics import latest_intervals
+from openmessaging.tasks.options import KEEP_RESULTS
 from tests.tasks.admin.conftest import on_every_store
 from tests.waiting import PATIENCE, until_async
 
@@ -79,6 +81,23 @@ async def test_the_beginning_stays_while_a_job_runs_again_and_after_its_last_att
         found = (await failing(billing))["quick"]
         assert (found.failing_since_timestamp, found.retrying_since_timestamp) == (ended_ms(job.attempts[0]), None)
         assert (sum(found.retried), found.error, found.complete) == (3, "ValueError: attempt 4", True)
+
+
+async def test_a_failure_does_not_last_beyond_the_successes_that_are_forgotten(billing, monkeypatch):
+    async def failing_a_day_after(at_ms):
+        monkeypatch.setattr(failures, "now_ms", lambda: at_ms + KEEP_RESULTS * 1000)
+        return (await failing(billing))["bill"]
+
+    async with billing.app:
+        await billing.run(["declined"])
+        old_ms = (await failing(billing))["bill"].last_failure_timestamp
+        assert (await failing_a_day_after(old_ms)).failing_since_timestamp is None
+
+        await until_async(lambda: now_ms() > old_ms)
+        await billing.run(["declined"])
+        found = await failing_a_day_after(old_ms)
+        assert found.failing_since_timestamp == found.last_failure_timestamp > old_ms
+        assert not found.complete
 
 
 async def test_a_job_that_has_only_expired_is_no_failure_of_its_task(billing):

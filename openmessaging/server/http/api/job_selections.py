@@ -191,7 +191,7 @@ ROUTES: list[Route] = tagged(
         answer=JobFailureList, errors=(1404, 1405),
         summary="Tell since when each task has been failing",
         description="This includes jobs that have attempts left. Failed jobs count if they ended within the intervals "
-        f"or after their task's latest success. {_UNCOUNTABLE}",
+        f"or after their task's latest success, or else within the last day. {_UNCOUNTABLE}",
     ),
     Route(
         name="listJobErrors", method="GET", path="/v1/job-errors", handler=group_errors, query=JobsFilter,
