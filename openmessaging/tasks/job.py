@@ -11,7 +11,7 @@ from msgspec.structs import asdict, astuple, replace
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.formats.codec import Codec, JsonCodec, decoder, encode
 from openmessaging.model.jobs.call import read_call, read_call_or_empty
-from openmessaging.model.jobs.drops import DROPPED
+from openmessaging.model.jobs.drops import tells_of_drop
 from openmessaging.model.jobs.types import ENDED, EXPIRED, TAGGED, AttemptRecord, EncodedValue, JobRecord
 from openmessaging.model.jobs.types import JobState as JobState
 from openmessaging.runtime.rpc import OMSRemoteException
@@ -251,7 +251,7 @@ def result_of[T](job: Job[T], waited: float) -> T | None:
             step = "Fix the cause, and retry the job with `oms dead-letter redrive`"
             if EXPIRED in (job.error or ""):
                 step = "Fix the cause, and enqueue the job again"
-            elif (job.error or "").startswith(DROPPED):
+            elif tells_of_drop(job.error):
                 step = "Enqueue it again if you still need it"
             raise OMSRemoteException(Code.SERVER_ERROR, f"the job {job.id} has failed: {job.error}", next_step=step)
         case JobState.CANCELLED:

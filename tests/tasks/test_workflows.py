@@ -8,7 +8,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import Limit, Outcome, WorkflowProgress, group
-from openmessaging.model.jobs.drops import DROPPED
+from openmessaging.model.jobs.drops import tells_of_drop
 from openmessaging.model.jobs.workflow_record import WATCHED, Tally, subject_of_tally
 from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.upkeep import Upkeep
@@ -119,7 +119,7 @@ async def ids_of_inner_groups(press, handle):
 async def state_of(handle, wait=PATIENCE):
     """Return a job's state. That of one which has failed because it was dropped is given as `dropped`."""
     job = await handle.ajob(wait)
-    return "dropped" if job.state == "failed" and job.error.startswith(DROPPED) else job.state
+    return "dropped" if job.state == "failed" and tells_of_drop(job.error) else job.state
 
 
 # ---- watching --------------------------------------------------------------------------------------------------------

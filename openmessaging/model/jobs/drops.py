@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.jobs.types import JobRecord, JobState
 
-DROPPED = "it was dropped"
+_DROPPED = "it was dropped, because"
 """How the error of a dropped job begins."""
 
 _CAUSES: dict[str, str] = {
@@ -28,12 +28,17 @@ _CAUSES: dict[str, str] = {
 def dropped_job(job_id: str, task: str | None, reason: str, dropped_ms: int) -> JobRecord:
     """Return a store's answer for a job that was dropped for a `DropReason`."""
     cause = _CAUSES.get(reason, "its message was deleted")
-    return JobRecord(job_id, JobState.UNKNOWN, task=task, error=f"{DROPPED}, because {cause}", ended_ms=dropped_ms)
+    return JobRecord(job_id, JobState.UNKNOWN, task=task, error=f"{_DROPPED} {cause}", ended_ms=dropped_ms)
 
 
 def is_dropped(job: JobRecord) -> bool:
     """Return whether a store's answer is that for a dropped job."""
     return job.state is JobState.UNKNOWN and job.error is not None
+
+
+def tells_of_drop(error: str | None) -> bool:
+    """Return whether the error of a job that a user gets is that of a dropped one."""
+    return error is not None and error.startswith(_DROPPED)
 
 
 def as_shown(job: JobRecord) -> JobRecord:

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from openmessaging.model.destination import DEAD_LETTER_SUFFIX, split_name
+from openmessaging.model.destination import split_name
 from openmessaging.model.errors import (
     Code,
     OMSDestinationException,
@@ -19,6 +19,7 @@ from openmessaging.model.errors import (
 )
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, id_prefix, task_name_of
 from openmessaging.model.jobs.records import CANCELLATIONS, DROPS, NOTES, STATES
+from openmessaging.model.queue_content import holds_work
 from openmessaging.model.spi import Backoff, Capability, Driver, QueueInfo, Traits
 from openmessaging.runtime.positions import messages_of
 from openmessaging.tasks.store.interface import JobQueue
@@ -40,7 +41,6 @@ _ABILITIES = {
 NEEDED = frozenset(_ABILITIES)
 _FOR_SIDE_QUEUES = frozenset((Capability.ADMIN, Capability.KEEP, Capability.EXTEND_LEASE))
 """The capabilities with which `driver_for_jobs` emulates delays in side queues."""
-_WITHOUT_JOBS = (DEAD_LETTER_SUFFIX, STATES, NOTES, CANCELLATIONS)
 
 
 def stem_of(queue: JobQueue) -> str:
@@ -310,13 +310,19 @@ async def _queues_without_group(driver: Driver, names: set[str]) -> set[str]:
     if not hasattr(driver, "finish_jobs"):  # Other brokers would need several requests for each queue.
         return set()
 
-    names = {name for name in names if not name.endswith(_WITHOUT_JOBS)}
+    names = set(filter(holds_work, names))
     found = set()
     for namespace in {split_name(name)[0] for name in names}:
         with suppress(OMSDestinationException, OMSSecurityException):
             described = await driver.describe_queues(namespace)
-            found |= {each.name for each in described if each.messages and not each.groups}
+            found |= {each.name for each in described if _waits_for_group(each)}
     return found & names
+
+
+def _waits_for_group(queue: QueueInfo) -> bool:
+    """Return whether a queue's messages wait for its first group. A log or a table, such as an archive, needs none."""
+    is_kept = queue.config.get("compact") or queue.config.get("retention") == "keep"
+    return bool(queue.messages) and not queue.groups and not is_kept
 
 
 async def _queue_names(driver: Driver, wanted: str | None) -> set[str]:

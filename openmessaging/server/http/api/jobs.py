@@ -10,6 +10,7 @@ import msgspec
 from msgspec import Meta
 
 from openmessaging.model.errors import Code, error
+from openmessaging.model.jobs.drops import tells_of_drop
 from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.server.http.api.job_views import (
     JobMemberList,
@@ -146,6 +147,10 @@ async def delete(request: Request) -> None:
     """DELETE /v1/jobs/{jobId}"""
     queue, job = await _find(request)
     _require_failed(job)
+    if tells_of_drop(job.error):
+        text = f"the job {job.id} was dropped, and has left nothing to delete"
+        raise HttpError(409, Code.BAD_REQUEST, text, next_step="Leave it, since it is forgotten in time")
+
     async with _changing(request, "deleteJob") as catalog:
         await catalog.delete(queue, job.id)
 

@@ -167,6 +167,23 @@ def test_steps(node, client):
         assert len(states()) == 2
 
 
+@pytest.mark.parametrize("group", [None, "default"])
+def test_a_dropped_job_cannot_be_deleted(client, group):
+    job = client.post("/v1/jobs", json={"task": "t", "group": group, "jobId": group and "a"}).headers["location"]
+    assert client.post("/v1/queues/tasks/purge").is_success
+
+    refusal = client.delete(job)
+    assert (refusal.status_code, "was dropped" in refusal.text) == (409, True)
+
+
+def test_only_a_queue_that_waits_for_a_worker_has_jobs_without_one(client):
+    for name, config in {"mail": {}, "archive": {"retention": "keep"}}.items():
+        assert client.post("/v1/queues", json={"name": name, "config": config}).is_success
+        assert client.post("/v1/jobs", json={"task": "t", "queue": name}).is_success
+
+    assert [each["queue"] for each in client.get("/v1/job-workers").json()["queues"]] == ["default://mail"]
+
+
 def test_an_idle_worker_is_seen_and_is_no_service(node, client):
     with Shop(node.url).working():
         [worker] = client.get("/v1/job-workers").json()["workers"]
