@@ -290,13 +290,20 @@ _DUMPED = {
     "remote": "outside",
 }
 """Names that scripts read from `oms store dump`, where the code has another."""
+_UNSET_IF_EMPTY = ("reason", "set_back_ms")
 
 
 def _operation(operation: log_entry.Operation) -> dict[str, Any]:
     """Its name and fields, those that are unset left out."""
     name = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", type(operation).__name__).lower()
-    fields = {_DUMPED.get(field, field): getattr(operation, field) for field in operation.__struct_fields__}
-    return {"op": _DUMPED.get(name, name), **{field: value for field, value in fields.items() if value is not None}}
+    fields: dict[str, Any] = {"op": _DUMPED.get(name, name)}
+    for field in operation.__struct_fields__:
+        value = getattr(operation, field)
+        is_unset = value is None or (field in _UNSET_IF_EMPTY and not value)
+        if not is_unset:
+            fields[_DUMPED.get(field, field)] = value
+
+    return fields
 
 
 def _messages(placed: log_entry.Placed, data: bytes, names: dict[int, tuple[str, int]]) -> Iterator[dict[str, Any]]:

@@ -219,6 +219,7 @@ GOOD: dict[str, Callable[[Scene], object]] = {
     "rate_limit": lambda _: 1_000_000,
     "functions": lambda _: {"f": lambda message: message},
     "delete_namespace.namespace": lambda s: s.made(s.admin.create_namespace),
+    "update_namespace.namespace": lambda s: s.made(s.admin.create_namespace),
     "switch_namespace.namespace": lambda s: s.made(s.admin.create_namespace),
     "group": lambda s: s.group,
     "interceptor": lambda _: Interceptor(),

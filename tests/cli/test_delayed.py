@@ -13,7 +13,7 @@ def test_list(oms_cli: Oms) -> None:
     assert line.split()[-2:] == ["k", "1"]
     assert [each["message_id"] for each in oms_cli.json("delayed", "list", "orders")] == [first, second]
     assert len(oms_cli.json("delayed", "list", "orders", "--max", "1")) == 1
-    assert "delayed      2\n" in oms_cli("queue", "describe", "orders").stdout
+    assert "delayed       2\n" in oms_cli("queue", "describe", "orders").stdout
     assert oms_cli.error("delayed", "list", "nothing")["code"] == 1404
 
 

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from openmessaging.broker import draft, engine
+from openmessaging.broker import draft, queue
 from openmessaging.drivers.embedded import threads
 from openmessaging.simulation.seeds import main
 from tests.simulation import sizes
@@ -45,4 +45,4 @@ def test_a_planted_bug_is_caught(plant, known, monkeypatch: pytest.MonkeyPatch) 
 def test_the_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(SizesRun, ["--seeds", "10"]) == 0
     assert "10 seeds, " in capsys.readouterr().out
-    assert engine.MAX_BATCH_BYTES == sizes.limits.MAX_BATCH_BYTES, "limits are as they were"
+    assert queue.MAX_BATCH_BYTES == sizes.limits.MAX_BATCH_BYTES, "limits are as they were"

@@ -64,7 +64,8 @@ async def test_a_cancelled_waiter_blocks_no_others() -> None:
 def test_listing_connections() -> None:
     with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
         url = f"{node.http}/v1/connections"
-        assert CLIENT.get(url).json() == {"http": 1, "connections": []}
+        asker = {"protocol": "http", "user": "local", "host": "127.0.0.1", "client": "", "connections": 1}
+        assert CLIENT.get(url).json() == {"http": 1, "connections": [], "holders": [asker]}
         with oms.connect(node.url) as access_point:
             access_point.resource_manager().create_queue("orders")
             with access_point.create_pull_consumer("orders", group="kitchen") as consumer:
