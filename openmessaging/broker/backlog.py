@@ -9,7 +9,7 @@ Each queue or namespace with a limit has a `Gauge`. Those without one pay nothin
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from openmessaging.broker.books import holes_from
@@ -28,7 +28,7 @@ type Size = Callable[[int, int, int], int]
 
 
 class Gauge:
-    """The backlog of a queue or a namespace that has limits; soft state.
+    """Tracks the size of the backlog of a queue or a namespace that has limits. It is kept only in memory.
 
     `messages` and `bytes` are upper bounds. Sends raise them at once, but a partition is only measured again when they
     reach a limit, and only if it has changed. So neither a send below the limit nor a flood of refused ones reads the
@@ -68,7 +68,7 @@ class Gauge:
         self.changed.add(partition)
 
     def doubt(self, partitions: Iterable[Partition]) -> None:
-        """Have partitions measured before the next send, because their backlog may have grown without one."""
+        """Make the next send recount these partitions. A backlog can also grow without a send, as after a seek."""
         self.changed.update(partitions)
         self._may_be_too_low = True
 
@@ -135,7 +135,7 @@ class Gauge:
 
 
 def _whereabouts(partition: Partition) -> str:
-    """Say for whom the backlog of a partition waits."""
+    """Name the queue and the consumer group that hold a partition's backlog, for an error message."""
     queue = partition.queue
     if isinstance(partition, DelayedPartition):
         return f"are delayed in {queue.name}"
@@ -213,20 +213,16 @@ def counts_for_namespace(queue: Queue) -> bool:
     return any(group.has_leased or not group.is_bookmark() for group in queue.groups.values())
 
 
-def queues_of(state: State, namespace: str) -> Iterator[Queue]:
-    """Yield the queues of a namespace."""
-    return (queue for queue in state.queues.values() if queue.namespace == namespace)
-
-
 def follow_namespace(state: State, namespace: str) -> None:
-    """Bring the gauges in line with the settings of a namespace."""
+    """Apply a namespace's current limits to all of its queues."""
     _configure(state, namespace, state.namespaces.get(namespace, {}))
-    for queue in queues_of(state, namespace):
-        follow_queue(state, queue)
+    for queue in state.queues.values():
+        if queue.namespace == namespace:
+            follow_queue(state, queue)
 
 
 def follow_queue(state: State, queue: Queue) -> None:
-    """Bring a queue's gauges in line with its settings and its groups, and have its backlog measured again."""
+    """Update which limits apply to a queue, after its settings or its consumer groups have changed."""
     own = _configure(state, queue.name, queue.config)
     is_shared = queue.namespace in state.gauges and counts_for_namespace(queue)
     shared = state.gauges[queue.namespace] if is_shared else None
@@ -247,7 +243,7 @@ def follow_queue(state: State, queue: Queue) -> None:
 
 
 def forget_queue(state: State, queue: Queue) -> None:
-    """Take a deleted queue out of the gauges."""
+    """Stop counting a deleted queue's messages towards any limit."""
     state.gauges.pop(queue.name, None)
     for gauge in queue.gauges:
         gauge.forget(queue.all_partitions())

@@ -30,7 +30,7 @@ class Loss(NamedTuple):
 
 
 def record(state: State, partition: Partition, group: Group | None, count: int, reason: str) -> None:
-    """Count messages of a partition that have left a group, or with None their queue.
+    """Count messages that have left a consumer group. If `group` is None, they are counted for their queue.
 
     `reason` is a `DropReason`, or `SETTLED`.
     """
@@ -68,7 +68,7 @@ def record_dead_letters(acknowledged: list[tuple[Group, int]], target: Queue, le
 
 
 def record_seek(state: State, group: Group, cursor: Cursor, offset: int, reason: str) -> None:
-    """Count the unsettled messages that a cursor is about to be moved past."""
+    """Count the unacknowledged messages that a consumer group skips when it seeks to an offset."""
     if not reason:
         reason = DropReason.UNSUBSCRIBED if group.config.broadcast else DropReason.SKIPPED
 
@@ -118,7 +118,7 @@ def record_first_group(state: State, group: Group) -> None:
 
 
 def record_deleted_group(state: State, group: Group) -> None:
-    """Close the books of a group that has left its queue, and add them to those of the queue."""
+    """Add the counts of a deleted consumer group to those of its queue."""
     queue = group.queue
     reason = DropReason.UNSUBSCRIBED if group.config.broadcast else DropReason.GROUP_DELETED
 
@@ -132,7 +132,7 @@ def record_deleted_group(state: State, group: Group) -> None:
 
 
 def record_deleted_queue(state: State, queue: Queue) -> None:
-    """Note the work that is lost with a queue, which is about to be deleted."""
+    """Count the unprocessed messages of a queue that is being deleted, so that their loss is logged."""
     if queue.is_kept_for_readers and not queue.groups:
         return
 

@@ -27,7 +27,7 @@ class IdleTimes:
         self._idle_at: dict[str, float] = {}
 
     def bound(self, ages: Family) -> Family:
-        """Take note of the ages of a scrape, and return them without the time before their groups were last idle."""
+        """Limit each group's age to the time since a scrape last found no work ready in that group."""
         now = self._clock()
         before, self._idle_at = self._idle_at, {}
 

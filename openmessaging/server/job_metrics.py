@@ -20,8 +20,8 @@ from openmessaging.tasks.store.interface import JobQueue
 _CANNOT_TELL = (OMSDestinationException, OMSSecurityException, OMSUnsupportException)
 """A figure is left out if its queue is gone, or if the account or the system cannot provide it."""
 _REST = 50
-"""A count is used for so many times as long as it took. PostgreSQL reads an index entry for each job, so this keeps
-counting to a fiftieth of the time, however many jobs there are."""
+"""A count of jobs is cached for this multiple of the time that it took to compute. PostgreSQL reads an index entry for
+each job, so this keeps counting to a fiftieth of the time, however many jobs there are."""
 
 
 class JobExporter:

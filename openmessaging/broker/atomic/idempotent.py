@@ -100,9 +100,9 @@ class Deduplication:
         self.keys: dict[str, PagedDict[str, Place]] = {}
         """By queue; the oldest comes first."""
         self._corrected_ms: int | None = None
-        """When the clock last jumped; soft state."""
+        """The time at which the clock last jumped. It is kept only in memory."""
         self._ends_at_correction: dict[str, list[int]] = {}
-        """The ends of the partitions at that time, for each queue with keys."""
+        """The end offset of each partition when the clock last jumped, for every queue that has deduplication keys."""
 
     def follow_clock(self, now_ms: int, queues: Mapping[str, Queue]) -> None:
         """After a jump of the clock, count the windows of the keys that are dated in the future from now."""
@@ -112,7 +112,7 @@ class Deduplication:
         }
 
     def find(self, queue: str, unique: Unique, count: int, now_ms: int, window_ms: int) -> Place | None:
-        """The location of an earlier duplicate, or None. Keys older than the window are ignored.
+        """Return where the same message was stored before, or None. Keys older than the window are ignored.
 
         Raises `Code.PRODUCER_ID_ALREADY_EXISTS` if the producer was fenced or evicted; `Code.BAD_PARAMETER` as
         `Recent.find`.

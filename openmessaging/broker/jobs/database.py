@@ -289,13 +289,13 @@ class Database:
     # ---- dropped jobs ------------------------------------------------------------------------------------------------
 
     def add_drops(self, owner: int, partition_id: int, offset: int, ids: Iterable[str]) -> None:
-        """Store the offset of a list of dropped jobs under each of their ids."""
+        """Index a list of dropped jobs, so that each job's id leads to the offset at which the list is stored."""
         # A statement that cannot fail on a constraint needs no journal of the pages that it changes.
         statement = "INSERT OR IGNORE INTO drops SELECT ?, ?, ?, value FROM json_each(?)"
         self._change(statement, owner, partition_id, offset, _json(sorted(map(_digest, ids))))
 
     def drops(self, owner: int, partition_id: int, job_id: str, limit: int) -> list[int]:
-        """The offsets of the newest lists that may have an id, the newest first."""
+        """Return the offsets of the lists of dropped jobs that may contain an id, the newest first."""
         rows = "drops INDEXED BY by_dropped_id WHERE id = ? AND owner = ? AND partition_id = ?"
         query = f"SELECT position AS data FROM {rows} ORDER BY position DESC LIMIT ?"
         return sorted(self._rows(_NUMBERS, query, _digest(job_id), owner, partition_id, limit), reverse=True)

@@ -56,7 +56,7 @@ MAX_STEPS = 3_000
 MAX_SECONDS = 20.0
 """The same holds after this time if a caller waits, whose request would otherwise time out."""
 _LAST_STEPS = 16
-"""The entry itself may read as much as so many steps. That covers running jobs, later sends and a filter's scan."""
+"""The final entry may read this many times as much as one step, to cover running jobs and later sends."""
 _BYTES_PER_MESSAGE = 4_096
 _STEPS_PER_SYNC = 100
 _SPARING_JOINS = (DropReason.RETENTION, DropReason.PURGED, DropReason.SKIPPED)
@@ -119,7 +119,7 @@ def steps(runner: Runner, decide: Decide) -> Iterator[None]:
 
 
 def take_steps(runner: Runner, decide: Decide) -> None:
-    """Take all `steps` on this thread, and let other callers have the lock in between."""
+    """Run all `steps` on this thread, and let other callers have the lock between them."""
     pause = GilYield(runner.clock)
     pause.begin()
     deadline = runner.clock.monotonic() + MAX_SECONDS
@@ -165,7 +165,7 @@ def _group_going_back(engine: Engine, operation: AnyOperation | ClusterOperation
 
 
 def _stage_step(runner: Runner, entry: Entry) -> bool:
-    """Drop the first jobs of an entry, unless they are all of them. Returns whether it has."""
+    """Drop the next few jobs, unless the final entry can take all that are left. Return whether any were dropped."""
     dropped = DroppedJobs(runner, entry, is_step=True)
     if dropped.is_complete or not dropped.removals:
         return False
@@ -198,7 +198,7 @@ class _Loss(NamedTuple):
     spans: Iterator[_Span]
     reason: str
     owners: list[JobQueues]
-    """The groups whose jobs they are."""
+    """The consumer groups that would have run these messages as jobs."""
     group: Group | None = None
     """The group that can lose them by itself. It is None for delayed messages, and in a queue without groups."""
 
@@ -322,7 +322,7 @@ class DroppedJobs:
         self.removals: list[AnyOperation] = []
         """The operations that drop only the messages which were read."""
         self.groups: set[Group] = set()
-        """The groups that lose messages by those operations."""
+        """The consumer groups from which the operations in `removals` take messages."""
 
         self._runner = runner
         self._now_ms = entry.now_ms

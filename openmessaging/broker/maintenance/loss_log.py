@@ -11,7 +11,7 @@ from openmessaging.model.driver.accounting import DropReason
 
 _LOG = logging.getLogger("openmessaging.store")
 INTERVAL = 60.0
-"""Seconds after a line until the next one about the same thing. That line then sums up the time between."""
+"""The minimum number of seconds between two log lines about the same queue, group and reason."""
 
 _CAUSES: dict[str, tuple[int, str]] = {
     DropReason.EXPIRED: (logging.WARNING, "they expired"),

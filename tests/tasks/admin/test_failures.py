@@ -16,7 +16,7 @@ pytestmark = [on_every_store, pytest.mark.usefixtures("each_job_store")]
 
 @pytest.fixture
 def patient(billing):
-    """A task whose second and third attempts come only when a test asks for them."""
+    """Declare a task that waits an hour before each retry, so that only the test starts its later attempts."""
     retry = oms.Backoff(HOUR, maximum=HOUR, max_delivery=3)
     return billing.app.task(name="patient", retry=retry)(billing.fail_with)
 

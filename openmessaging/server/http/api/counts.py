@@ -1,4 +1,4 @@
-"""The counts of messages, as the answers about queues and groups show them."""
+"""Defines the message counts that the HTTP API returns for a queue or a consumer group."""
 
 from __future__ import annotations
 
