@@ -98,13 +98,23 @@ async def test_the_steps_after_a_skipped_job_are_cancelled_without_a_worker(pres
         assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
 
 
-@pytest.fixture
-def own_press(tmp_path):
-    return Press(oms.App(tmp_path))
+@pytest.mark.parametrize("arguments", [[], ["x" * 10_000]], ids=["small", "large"])
+async def test_a_worker_cancels_the_step_after_a_dropped_job_and_says_why(press, prompt_reviews, caplog, arguments):
+    step = press.app.task(name="step", queue=press.queue)(lambda *arguments: None)
+    await start_once(press)
+    async with press.app.sending():
+        handle = await press.page.step(1).then(step.step(*arguments)).aenqueue()
+        healthy = await press.page.using(delay=ENDLESS).step(2).then(press.wrap).aenqueue()
+        await drop(press, "seek")
+
+        assert await press.on_control(press.queue, lambda control: has_ended(control, handle))
+        assert await state_of(healthy, 0) == "waiting"
+
+    assert f"the workflow {handle.id} is cancelled, because the job that it waits for was dropped" in caplog.text
 
 
-async def test_a_worker_ends_a_workflow_whose_job_was_dropped(own_press, prompt_reviews):
-    press = own_press
+async def test_a_worker_ends_a_workflow_whose_job_was_dropped(tmp_path, prompt_reviews):
+    press = Press(oms.App(tmp_path))
     await start_once(press)
     async with press.app.sending():
         members = [press.page.step(1), press.page.using(delay=ENDLESS).step(2)]
@@ -129,21 +139,49 @@ async def has_ended(control, handle):
     return (await control.access.get(control.access.home, handle.id)).record.state == "cancelled"
 
 
-async def test_a_group_ends_although_the_message_that_completes_it_was_skipped(own_press):
-    press = own_press
+async def pause(press, paused):
+    manager = press.app.access_point.resource_manager()
+    await (manager.pause_group if paused else manager.resume_group)(press.queue, press.app.tasks.group)
 
-    async def pause(paused):
-        manager = press.app.access_point.resource_manager()
-        await (manager.pause_group if paused else manager.resume_group)(press.queue, press.app.tasks.group)
+
+@pytest.mark.parametrize("how", ["seek", "retention"])
+async def test_a_group_ends_although_the_message_that_completes_it_was_dropped(press, how, request):
+    if how == "retention" and "oms" in request.node.callspec.params.values():
+        pytest.skip("a server applies retention only once a minute, and does so as a directory does")
 
     @press.app.task(queue=press.queue)
     async def pausing():
-        await pause(True)
+        await pause(press, True)
 
     async with press.app:
-        handle = await group([pausing.step()]).aenqueue()
+        handle = await group([pausing.step()]).then(press.report).aenqueue()
         await until_async(lambda: handle.amembers("done"))
-        await drop(press, "seek")
-        await pause(False)
 
-        assert await handle.aresult(PATIENCE) == [None]
+        if how == "seek":
+            await drop(press, "seek")
+        else:
+            await let_retention_drop_all(press)
+        await pause(press, False)
+
+        # Nobody asks for the workflow until its last step has run.
+        await until_async(lambda: reports_after_upkeep(press))
+        assert await handle.aresult(PATIENCE) == "sent"
+        assert press.reports == [[None]]
+
+
+async def let_retention_drop_all(press):
+    manager = press.app.access_point.resource_manager()
+    newest = await press.page.aenqueue(1)
+    await manager.update_queue(press.queue, retention_age=0.001)
+
+    async def state_after_a_send():  # Clients apply the retention of the queues that they use.
+        await press.page.aenqueue(2)
+        return await state_of(newest, 0)
+
+    await until_async(state_after_a_send, lambda state: state == "dropped")
+    await manager.update_queue(press.queue, retention_age=ENDLESS)
+
+
+async def reports_after_upkeep(press):
+    await press.upkeep()
+    return press.reports

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.drivers.queues import no_group
@@ -202,12 +203,12 @@ class Admin(Reader):
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
         """Seek a group. Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` for an invalid position."""
         known, native = await self._group(queue, group)
-        for partition, stream in enumerate(known.streams):
-            place = to if isinstance(to, str) else to[partition]
-            if place is not None:
-                start = names.start_of(place) if isinstance(place, str) else names.entry_before(place)
-                await self._catalog.seek(known, stream, native, start)
-        await self._group_moved(known)
+        async with self._moving(known, native):
+            for partition, stream in enumerate(known.streams):
+                place = to if isinstance(to, str) else to[partition]
+                if place is not None:
+                    start = names.start_of(place) if isinstance(place, str) else names.entry_before(place)
+                    await self._catalog.seek(known, stream, native, start)
 
     async def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
         """Pause or resume a group. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
@@ -233,8 +234,8 @@ class Admin(Reader):
     async def delete_group(self, queue: str, group: str) -> None:
         """Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         known, native = await self._group(queue, group)
-        await self._catalog.delete_group(known, native)
-        await self._group_moved(known)
+        async with self._moving(known, native):
+            await self._catalog.delete_group(known, native)
 
     async def is_settled(self, queue: str, group: str, offset: int) -> bool:
         """Whether a group has acknowledged a message of the first partition. Raises `Code.DESTINATION_NOT_FOUND`."""
@@ -243,9 +244,17 @@ class Admin(Reader):
         delivered = names.known_offset((await self._facts(stream, native))[b"last-delivered-id"])
         return offset <= delivered and not await self._ask("XPENDING", stream, native, entry, entry, 1)
 
-    async def _group_moved(self, queue: Queue) -> None:
+    @asynccontextmanager
+    async def _moving(self, queue: Queue, group: str) -> AsyncIterator[None]:
+        """Keep a queue's jobs in line with a group while that is moved or deleted."""
+        jobs = await self._jobs_of(queue)
+        if jobs:
+            await jobs.before_move(queue.keys.queue, group)
+
+        yield
+
         self._wake(queue)
-        if jobs := await self._jobs_of(queue):
+        if jobs:
             await jobs.group_moved(queue.keys.queue)
 
     def _wake(self, queue: Queue) -> None:

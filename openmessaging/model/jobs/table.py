@@ -311,7 +311,7 @@ class JobTable(Protocol):
         """Return the ids of up to `limit` waiting or retrying jobs whose ttl has passed."""
 
     async def needs_upkeep(self, queue: str) -> bool:
-        """Return whether a queue may have a job with a ttl or a watched workflow. True is always a valid answer."""
+        """Return whether a queue may have a job with a ttl or a workflow. True is always a valid answer."""
 
     async def withdraw(self, queue: str, group: str, withdrawals: Sequence[JobWithdrawal]) -> list[WithdrawalStatus]:
         """End jobs whose messages no worker has. See `JobStore.withdraw`."""

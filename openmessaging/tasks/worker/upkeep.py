@@ -1,4 +1,4 @@
-"""`Upkeep`: a worker's rounds beside its jobs, in which it ends expired jobs and looks after watched workflows."""
+"""`Upkeep`: a worker's rounds beside its jobs, in which it ends expired jobs and looks after workflows."""
 
 from __future__ import annotations
 
@@ -9,13 +9,22 @@ from contextlib import contextmanager
 from random import SystemRandom
 
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
+from openmessaging.model.jobs.call import read_call_or_empty
+from openmessaging.model.jobs.types import JobRow, JobState
 from openmessaging.model.jobs.workflow_record import WATCHED, parse_watch
+from openmessaging.tasks.store.interface import JobFilter
 from openmessaging.tasks.workflows.control import JobControl
 
 logger = logging.getLogger("openmessaging.app")
 
 _SAMPLE = 20
 """How many watched workflows a round looks at in turn, besides the oldest ones."""
+
+_LISTED = 200
+"""How many waiting jobs one search for stranded steps lists. It checks up to `_SAMPLE` of their workflows."""
+
+_ROUNDS_BETWEEN_SEARCHES = 20
+"""After a search that has found no stranded step, so many rounds do without one. Some hosts bill each command."""
 
 _random = SystemRandom().random
 
@@ -30,6 +39,9 @@ class Upkeep:
         self._oldest = -1
         """The offset up to which watches were followed up as the oldest. Those that stay get their turns later."""
         self._turn = -1
+        self._listed_until = ""
+        """The cursor of the waiting job after which the next search goes on."""
+        self._rounds_until_search = 0
 
     async def run(self) -> None:
         """Do a round now and then. The pauses vary, so that workers which start together do not repeat each other."""
@@ -41,13 +53,47 @@ class Upkeep:
                 logger.debug("the upkeep of %s is put off: %s", self._queue.name, failure)
 
     async def do_round(self) -> None:
-        """End the queue's expired jobs, and follow up some of its watched workflows."""
+        """End the queue's expired jobs, and look after some of its workflows."""
         if not await self._control.access.store.needs_upkeep(self._queue):
             return
 
         with self._unless_forbidden():
             await self._control.ending.end_expired(self._queue)
 
+        await self._follow_up_watches()
+
+        if self._rounds_until_search:
+            self._rounds_until_search -= 1
+        elif self._control.access.is_indexed and not await self._cancel_stranded_steps():
+            self._rounds_until_search = _ROUNDS_BETWEEN_SEARCHES
+
+    async def _cancel_stranded_steps(self) -> bool:
+        """Check the workflows of the next waiting jobs, and return whether any was stranded.
+
+        PostgreSQL and Redis leave no watch when they drop a job, so nothing else would end the steps after it.
+        """
+        wanted = JobFilter(JobState.WAITING, limit=_LISTED, before=self._listed_until)
+        page = await self._control.access.store.page(self._queue, wanted)
+
+        steps: dict[str, JobRow] = {}
+        for row in page.jobs:
+            self._listed_until = row.cursor
+            if workflow := _workflow_to_check(row):
+                steps[workflow] = row
+            if len(steps) == _SAMPLE:
+                break
+        else:
+            if not page.more:
+                self._listed_until = ""
+
+        has_found_any = False
+        for step in steps.values():
+            with self._unless_forbidden():
+                has_found_any |= await self._control.review.check_step(self._queue, step)
+
+        return has_found_any
+
+    async def _follow_up_watches(self) -> None:
         watches = await self._watches_after(self._oldest)
         if not watches and self._oldest < 0:
             return
@@ -90,3 +136,12 @@ class Upkeep:
             yield
         except OMSSecurityException as refusal:
             logger.debug("the upkeep of %s skips a step: %s", self._queue.name, refusal)
+
+
+def _workflow_to_check(row: JobRow) -> str | None:
+    """Return what identifies the workflow of a listed job, or None unless the job may wait for an earlier step."""
+    if row.task is not None and not row.call:  # Its call is too large to be listed.
+        return row.id
+
+    call = read_call_or_empty(row.call)
+    return call.workflow.key if call.workflow is not None and call.after else None

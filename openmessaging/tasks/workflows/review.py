@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Sequence
 
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import GROUP, WorkflowPlace
 from openmessaging.model.jobs.operations import LARGEST_PAGE
-from openmessaging.model.jobs.types import ENDED, JobState
+from openmessaging.model.jobs.types import ENDED, JobRow, JobState
 from openmessaging.model.jobs.workflow_record import Concern, Entry, Tally, Watch, made_ms, subject_of_moves
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.store.changes import Changes
@@ -17,6 +18,8 @@ from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.ending import Ending
 from openmessaging.tasks.workflows.purge_notes import PURGED, subject_of_purges
 from openmessaging.tasks.workflows.purges import has_lost_record, has_purge
+
+logger = logging.getLogger("openmessaging.app")
 
 _YOUNG_MS = 60_000
 """A worker leaves a workflow alone for so long, since its sender may store it in several steps."""
@@ -125,10 +128,21 @@ class Review:
 
     # ---- stranded steps ----------------------------------------------------------------------------------------------
 
-    async def cancel_if_stranded(self, workflow_id: str, place: WorkflowPlace) -> None:
-        """Cancel a workflow's pending steps if nothing is left that could start them, as after a purge."""
-        if await self._stranded_step(await self._access.queues_of(place), place.key) is not None:
-            await self._cancel_stranded(workflow_id, place)
+    async def cancel_if_stranded(self, workflow_id: str, place: WorkflowPlace) -> bool:
+        """Cancel a workflow's pending steps if nothing is left that could start them. Returns whether it has."""
+        if await self._stranded_step(await self._access.queues_of(place), place.key) is None:
+            return False
+
+        await self._cancel_stranded(workflow_id, place)
+        return True
+
+    async def check_step(self, queue: JobQueue, step: JobRow) -> bool:
+        """Do as `cancel_if_stranded` for the workflow of a listed step, unless that is young."""
+        if now_ms() - step.since_ms < _YOUNG_MS:
+            return False
+
+        call = (await self._access.get(queue, step.id)).call
+        return call.workflow is not None and await self.cancel_if_stranded(call.part_of, call.workflow)
 
     async def _stranded_step(self, queues: Sequence[JobQueue], workflow: str) -> FoundJob | None:
         """Return one of a workflow's pending jobs, if none of its jobs is queued or running."""
@@ -194,6 +208,8 @@ class Review:
         return entries - repeated >= max(place.members, 1)
 
     async def _cancel_stranded(self, workflow_id: str, place: WorkflowPlace) -> None:
+        text = "the workflow %s is cancelled, because the job that it waits for was dropped or never sent"
+        logger.warning(text, workflow_id)
         await self._ending.stop_workflow(workflow_id, place)
 
         queues = await self._access.queues_of(place)

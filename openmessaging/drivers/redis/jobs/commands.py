@@ -55,6 +55,10 @@ class QueueCommands:
         await self.wake_workers(name)
         await self._sweep(name)
 
+    async def before_move(self, name: str, group: str) -> None:
+        """Prepare the rows for a group's move or deletion. `group` is its name in Redis."""
+        await self._importer.ask(scripts.MOVING, name, group=group)
+
     async def group_moved(self, name: str) -> None:
         """Bring the rows in line with a group that was moved or deleted."""
         await self._sweep(name, rewinds=True)

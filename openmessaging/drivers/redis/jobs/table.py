@@ -361,8 +361,7 @@ class RedisJobTable:
         if len(cursors) != len(layout.streams):
             cursors = [b"0-0"] * len(layout.streams)
 
-        watches = layout.keys.of("job-marks") + "/watched"
-        commands: list[Command] = [("EXISTS", layout.keys.of("job-deadlines"), watches)]
+        commands: list[Command] = [("EXISTS", layout.keys.of("job-deadlines"), layout.keys.of("job-groups"))]
         for stream, cursor in zip(layout.streams, cursors, strict=True):
             commands.append(("XRANGE", stream, b"(" + cursor, "+", "COUNT", 1))  # Such a job may have no row yet.
 

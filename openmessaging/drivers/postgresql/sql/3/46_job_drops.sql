@@ -78,12 +78,29 @@ BEGIN
     END IF;
 END $$;
 
+CREATE FUNCTION is_join(_fields json) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN strpos(_fields::text, '"oms.join"') > 0 THEN parse_json(_fields::text)->>'task.name' = 'oms.join' END
+$$;
+
+-- Sends copies of joins that are dropped. A join is no job, and a group whose members have all run would never end.
+CREATE FUNCTION send_joins_again(_name text, _joins tid[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO pending (due_ms, partition, priority, queue, key, fields, body)
+    SELECT 0, base_partition, priority, _name, key, fields, body
+    FROM messages m JOIN partitions USING (queue_id, partition) WHERE m.ctid = ANY (_joins);
+
+    IF FOUND THEN
+        PERFORM pg_notify(current_schema, _name);
+    END IF;
+END $$;
+
 -- Deletes the messages before an offset, and returns their number. Their jobs are dropped for a reason.
 CREATE FUNCTION trim_jobs_before(_name text, _partition int, _offset bigint, _reason text) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     _queue queues = lock_queue(_name);
     _committed bigint;
+    _owner groups;
 BEGIN
     -- The order makes the planner use an index that begins with the queue.
     PERFORM FROM job_rows WHERE queue = _name AND since_ms >= 0 ORDER BY state, since_ms LIMIT 1;
@@ -92,8 +109,16 @@ BEGIN
         WHERE q.name = _name AND g.queue = _name AND g.name = q.owner AND partition = _partition;
 
         IF _committed < _offset THEN -- Workers lock their deliveries before the rows, so this does too.
-            PERFORM finish(lock_group(_name, owner), _partition, _committed, _offset - 1, NULL)
-            FROM job_queues WHERE name = _name;
+            _owner = lock_group(_name, (SELECT owner FROM job_queues WHERE name = _name));
+            IF _reason <> 'purged' THEN -- A purge takes the groups too.
+                PERFORM send_joins_again(_name, ARRAY(
+                    SELECT ctid FROM messages WHERE queue_id = _queue.id AND partition = _partition
+                    AND message_offset BETWEEN _committed AND _offset - 1
+                    AND is_join(fields) AND NOT is_settled(_owner.id, _partition, message_offset)
+                ));
+            END IF;
+
+            PERFORM finish(_owner, _partition, _committed, _offset - 1, NULL);
         END IF;
 
         PERFORM drop_jobs_before(_queue, _partition, _offset, _committed, _reason);
@@ -132,9 +157,12 @@ END $$;
 CREATE OR REPLACE FUNCTION seek_group(_name text, _group_name text, _offsets jsonb, _ms bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    _before jsonb = (
-        SELECT jsonb_object_agg(partition, next_offset) FROM groups g JOIN progress ON group_id = g.id
-        WHERE queue = _name AND name = _group_name
+    _queue queues = lock_queue(_name);
+    _group groups = lock_group(_name, _group_name);
+    _before jsonb = (SELECT jsonb_object_agg(partition, next_offset) FROM progress WHERE group_id = _group.id);
+    _delivered_joins tid[] = ARRAY(
+        SELECT m.ctid FROM deliveries d JOIN messages m USING (partition, message_offset)
+        WHERE d.group_id = _group.id AND m.queue_id = _queue.id AND is_join(fields)
     );
     _cursor progress;
     _last_passed bigint;
@@ -152,6 +180,14 @@ BEGIN
         END IF;
 
         _last_passed = (_before->>_cursor.partition::text)::bigint - 1;
+        PERFORM send_joins_again(_name, ARRAY(
+            SELECT ctid FROM messages WHERE queue_id = _queue.id AND partition = _cursor.partition
+            AND message_offset > coalesce(_last_passed, -1) AND message_offset < _cursor.next_offset AND is_join(fields)
+            UNION ALL
+            SELECT ctid FROM messages
+            WHERE ctid = ANY (_delivered_joins) AND partition = _cursor.partition AND message_offset < _cursor.next_offset
+        ));
+
         DELETE FROM job_rows WHERE ctid = ANY (ARRAY(
             SELECT dropped.ctid FROM messages, identify_job(fields) job, LATERAL (
                 SELECT ctid, state, moved_to FROM job_rows WHERE queue = _name AND id = job.id LIMIT 1

@@ -68,11 +68,15 @@ end
 
 return run(function(queue)
   if queue.is_new then return nil end
+
+  local ends_move = request.rewinds and queue.state.moving_until
+  if ends_move then Queue.set(queue, 'moving_until', now + MOVE_MS) end
   if not Feed.catch_up(queue, {}) or not delete_purged_groups(queue) then return AGAIN end
 
   local positions = ARGV[2] and cmsgpack.unpack(ARGV[2]) or {}
   if not check_rows(queue, positions) or not Index.prune(queue) then return cmsgpack.pack(positions) end
 
+  if ends_move then Queue.set(queue, 'moving_until', nil) end
   if not Queue.has_group(queue) then Place.drop_limits(queue) end
   if request.rewinds and queue.state.limited then Place.rebuild(queue) end
 

@@ -4,6 +4,7 @@
 
 local DEFAULT_PRIORITY = 5
 local MAX_PRIORITY = 10
+local JOIN = 'oms.join'
 local WITHDRAWN_FOR = 'job.withdrawn-for' -- the group that drops a delayed message, which only other groups still need
 
 local Message = {}
@@ -38,7 +39,7 @@ function Message.read(queue, flat, partition, id)
 
   local only_for = fields['dead-letter.redriven-to'] == queue.name and fields['dead-letter.redriven-for']
   local is_for_another = only_for and only_for ~= (queue.state.owner or only_for)
-  if not message.task or message.task == 'oms.join' or is_for_another then return message end
+  if not message.task or message.task == JOIN or is_for_another then return message end
 
   local chosen_id = fields['task.id'] ~= '' and fields['task.id']
   message.job_id = chosen_id or message_id or fields['oms-messageId']
@@ -88,10 +89,30 @@ local function is_current(row, message)
   return row.state ~= 'done' and row.redrives == message.redrives
 end
 
+-- Keeps a copy of a join in the row of its group if the members have all ended, since trimming would leave no trace.
+-- Only two joins can end a group: the first from then on, and the newest, which follows a repair.
+local function remember_join(queue, message, stream, id)
+  local notes = to_object(message.fields.body).notes
+  local group_id = type(notes) == 'table' and type(notes[1]) == 'string' and string.match(notes[1], '^group:(.*)/')
+  if not group_id then return end
+
+  local members, ended = unpack(call('HMGET', Queue.item_key(queue, 'group', group_id), 'members', 'ended'))
+  local job = members and ended == members and Job.load(queue, group_id)
+  if not job or not job.row or job.row.state ~= 'waiting' then return end
+
+  local joins = job.row.joins or {}
+  if joins[1] and joins[1].entry == id then return end
+
+  joins[math.min(#joins + 1, 2)] = {stream = stream, entry = id, fields = message.fields}
+  job.row.joins = joins
+  Job.save(queue, job)
+end
+
 -- Takes note of an entry of the queue's own stream.
 function Message.index(queue, message, stream, id, at)
   local may_overtake = message.priority ~= DEFAULT_PRIORITY or Queue.is_limited(queue, message.task)
   if may_overtake or message.is_withdrawn then Queue.sort_until(queue, stream, id) end
+  if message.task == JOIN then remember_join(queue, message, stream, id) end
   if not message.job_id then return end
 
   local job = Message.job(queue, message, at)
@@ -139,6 +160,23 @@ local function append(queue, message, flat, partition)
   local stream, id = add_entry(queue, flat, partition)
   if queue.has_caught_up then Queue.set_cursor(queue, stream, id) end
   Message.index(queue, message, stream, id, now)
+end
+
+-- Appends the joins of a group again that retention or a seek has taken. The group would otherwise never end.
+function Job.send_dropped_joins(queue, job)
+  for _, join in ipairs(job.row.joins) do
+    local is_gone = not Stream.unsettled(join.stream, queue.state.group, join.entry)
+    if is_gone and reason_for_loss(queue, join.stream, join.entry) then
+      local flat = {}
+      for name, value in pairs(join.fields) do
+        flat[#flat + 1] = name
+        flat[#flat + 1] = value
+      end
+
+      join.stream, join.entry = add_entry(queue, flat, 0)
+      Job.save(queue, job)
+    end
+  end
 end
 
 local function hold(queue, message, flat, partition)

@@ -8,6 +8,7 @@
 local ENDED = {done = true, failed = true, cancelled = true, unknown = true}
 local REDRIVE = 'redrive' -- the group that settles dead letters
 local MAX_DROPS = 20000 -- how many dropped jobs a queue remembers, for a day each
+local MOVE_MS = 60000 -- how long a group counts as being moved if the client that moves it falls silent
 local IMPORT_LAG = 2000 -- the ms by which the records in another slot may be ahead of the rows
 
 local Index = {}
@@ -190,6 +191,7 @@ function Job.save(queue, job)
   if ENDED[row.state] then
     wake_waiters(queue, job)
     Job.set_deadline(queue, job, nil)
+    row.joins = nil
   end
 
   call('HSET', job.key, 'row', cmsgpack.pack(row), unpack(job.fields))
@@ -275,11 +277,11 @@ local function has_lost_message(queue, job)
   return now - row.missed > IMPORT_LAG
 end
 
--- Returns why a job's message is gone, or nil if some other consumer may have processed it.
-local function reason_for_loss(queue, row)
-  if row.entry == '0-1' then return nil end -- It stands for a message that the table has never seen.
-  if request.rewinds then return 'skipped' end
-  if Stream.fields(row.stream, row.entry) then return nil end
+-- Returns why an entry no longer waits, or nil if some consumer may have processed it.
+local function reason_for_loss(queue, stream, entry)
+  if entry == '0-1' then return nil end -- It stands for a message that the table has never seen.
+  if now < (queue.state.moving_until or 0) then return 'skipped' end
+  if Stream.fields(stream, entry) then return nil end
 
   local settings, options = unpack(call('HMGET', queue.config, queue.name, queue.name .. '/options'))
   local has_limit = tonumber(to_object(settings).retention_age) or tonumber(to_object(options).maxlen)
@@ -295,7 +297,9 @@ function Job.find(queue, job_id)
   if row.letter and has_lost_letter(queue, row) then
     abandon(queue, job)
   elseif row.entry and has_lost_message(queue, job) then
-    abandon(queue, job, reason_for_loss(queue, row))
+    abandon(queue, job, reason_for_loss(queue, row.stream, row.entry))
+  elseif row.joins and row.state == 'waiting' then
+    Job.send_dropped_joins(queue, job)
   end
   return job
 end
