@@ -98,6 +98,12 @@ def stage_locked(runner: Runner, entry: Entry) -> None:
         runner.stage_locked(entry)
 
 
+def stage_without_steps_locked(runner: Runner, entry: Entry) -> None:
+    """Do as `stage_locked` for an entry that may move or delete a group, if the caller cannot wait for the `steps`."""
+    _prepare_going_back(runner, entry)
+    stage_locked(runner, entry)
+
+
 def steps(runner: Runner, decide: Decide) -> Iterator[None]:
     """Drop most of the jobs that an entry would, a few before each yield. The caller then applies the entry."""
     for number in range(1, MAX_STEPS + 1):
@@ -136,21 +142,24 @@ def _prepare_going_back(runner: Runner, entry: Entry) -> None:
     again, so their offsets are noted, and they are not listed if they are dropped before a further delivery.
     """
     engine = runner.engine
-    moved = [found for operation in entry.operations if (found := _group_going_back(engine, operation))]
-    if not moved or not _keeps_results(engine, moved[0]):
-        return
+    moved = {found.id: found for operation in entry.operations if (found := _group_going_back(engine, operation))}
+    for group in moved.values():
+        if _keeps_results(engine, group):
+            _replace_lists(runner, group, entry.now_ms)
 
-    group = moved[0]
+
+def _replace_lists(runner: Runner, group: Group, now_ms: int) -> None:
+    engine = runner.engine
     passed = drops.passed_in(engine, MessageReader(runner.contents), group.queue.name)
     for cursor in group.cursors:
         if cursor.next > cursor.partition.start:
             passed[cursor.partition.id] = max(cursor.next, passed.get(cursor.partition.id, 0))
 
     if trims := drops.forget_all(engine, group.queue.name):
-        runner.stage_locked(Entry(entry.now_ms, trims))
+        runner.stage_locked(Entry(now_ms, trims))
 
     if passed:
-        draft = Draft(engine, engine.limits, entry.now_ms)
+        draft = Draft(engine, engine.limits, now_ms)
         drops.add_passed(draft, engine, JobQueues(engine, group.queue.name, group.name), passed)
         runner.stage_locked(draft.entry(), write=Write.COPY)
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, TopicOperation
+from openmessaging.broker.jobs import dropping
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.runner import Runner
 from openmessaging.model.kafka.errors import Error, KafkaError
@@ -48,5 +49,8 @@ class TopicAccess:
                 return False
             if isinstance(runner.storage, Log) and (entry.placed or isinstance(entry.operations[-1], TopicOperation)):
                 runner.storage.require_format(KAFKA_FORMAT)
-            runner.stage_locked(entry, reserved=not entry.placed)
+            if entry.placed:
+                runner.stage_locked(entry, reserved=False)
+            else:  # The group of a queue's workers can be moved or deleted from here too.
+                dropping.stage_without_steps_locked(runner, entry)
             return True

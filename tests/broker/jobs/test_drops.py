@@ -2,13 +2,16 @@
 
 import asyncio
 import shutil
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
 
 from openmessaging.broker import full_disk
+from openmessaging.broker.engine import Engine
 from openmessaging.broker.jobs import dropping, drops
 from openmessaging.broker.kafka import trimming
+from openmessaging.broker.kafka.access import TopicAccess
 from openmessaging.broker.maintenance.retention import EXPIRE_INTERVAL
 from openmessaging.model.driver.accounting import DropReason
 from openmessaging.model.jobs.drops import dropped_job, is_dropped
@@ -58,6 +61,12 @@ async def delete_group(jobs):
     await jobs.driver.delete_group(QUEUE, GROUP)
 
 
+async def delete_group_as_kafka_does(jobs):
+    await jobs.driver.subscribe(SubscriptionSpec(QUEUE, "other", GroupConfig("latest")))
+    TopicAccess(jobs.runner, tuple).change(None, partial(Engine.decide_delete_group, queue=QUEUE, name=GROUP))
+    jobs.store.flush()
+
+
 async def filter_out(jobs):
     await jobs.driver.update_queue(QUEUE, {"filter": "region = 'north'"})
     jobs.clock.advance(10)
@@ -72,6 +81,7 @@ WAYS = {
     delete_records: "purged",
     seek: "skipped",
     delete_group: "group_deleted",
+    delete_group_as_kafka_does: "group_deleted",
     filter_out: "filtered",
 }
 
