@@ -16,7 +16,7 @@ from openmessaging.broker.kafka.transaction_index import TransactionIndex
 from openmessaging.broker.receiving import reserved
 from openmessaging.filters import compile_condition
 from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
-from openmessaging.model.driver.settings import BACKLOG_LIMITS
+from openmessaging.model.driver.settings import BACKLOG_LIMITS, checked_limit
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.kafka.batch import CONTROL
@@ -197,10 +197,9 @@ def without_lifted_limits(config: dict[str, Any], present: Container[str] = ()) 
 
 
 def _check_backlog_limits(config: QueueConfig | NamespaceConfig) -> None:
-    for field, value in (("max_backlog", config.max_backlog), ("max_backlog_bytes", config.max_backlog_bytes)):
-        if value is not None and not 1 <= value <= _MAX:
-            step = "Give a positive number, or None for no limit"
-            raise bad_argument(f"{field}: {value!r} is less than 1 or too large", next_step=step, field=field)
+    for name in BACKLOG_LIMITS:
+        if (value := getattr(config, name)) is not None:
+            checked_limit(name, value)
 
 
 class Queue:

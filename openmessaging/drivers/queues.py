@@ -58,13 +58,6 @@ def checked_settings(config: Mapping[str, Any], supported: Collection[str]) -> d
     return changed
 
 
-def checked_limit(name: str, value: object) -> int:
-    """Validate one of the `BACKLOG_LIMITS`. Raises `ErrorKind.BAD_ARGUMENT`."""
-    if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= END:
-        raise bad_argument(f"{name}: {value!r}", next_step="Give a whole number, 1 or more", field=name)
-    return value
-
-
 def no_tasks_with_limits(queue: str, system: str) -> OMSRuntimeException:
     """Build the error for a worker whose queue has a limit that the system applies to every send alike."""
     reason = (

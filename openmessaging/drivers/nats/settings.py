@@ -16,8 +16,7 @@ from openmessaging.drivers.nats.layout import (
     RETENTION,
     TOMBSTONE_AGE,
 )
-from openmessaging.drivers.queues import checked_limit
-from openmessaging.model.driver.settings import BACKLOG_LIMITS, has_backlog_limits
+from openmessaging.model.driver.settings import BACKLOG_LIMITS, checked_limit, has_backlog_limits
 from openmessaging.model.errors import Code, OMSUnsupportException, bad_argument, unsupported
 from openmessaging.model.headers import shown
 

@@ -526,7 +526,7 @@ def too_late(spec: SubscriptionSpec, steps: Sequence[Step]) -> OMSRuntimeExcepti
 
     more = f"; {len(steps) - MAX_LISTED} more" if len(steps) > MAX_LISTED else ""
     text = f"{spec.destination}, group {spec.group}: too late for {'; '.join(named)}{more}"
-    step = "These messages will be delivered again. Settle within the invisible time, or extend it"
+    step = "Settle within the invisible time, or extend it. Unless they were purged or skipped, they come again"
     return error(Code.BAD_PARAMETER, text, next_step=step, field="receipt")
 
 

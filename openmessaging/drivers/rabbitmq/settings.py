@@ -7,8 +7,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from openmessaging.drivers.queues import checked_limit
-from openmessaging.model.driver.settings import BACKLOG_LIMITS
+from openmessaging.model.driver.settings import BACKLOG_LIMITS, checked_limit
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException, bad_argument, unsupported
 from openmessaging.model.spi import QueueConfig
 

@@ -130,6 +130,16 @@ class NamespaceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 BACKLOG_LIMITS = ("max_backlog", "max_backlog_bytes")
 """The settings that limit the backlog of a queue or a namespace."""
+_HIGHEST_LIMIT = 1 << 62
+
+
+def checked_limit(name: str, value: object) -> int:
+    """Validate the value of one of the `BACKLOG_LIMITS`. Raises `ErrorKind.BAD_ARGUMENT`."""
+    if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= _HIGHEST_LIMIT:
+        step = "Give a whole number from 1 on, or None for no limit"
+        raise bad_argument(f"{name}: {value!r} cannot be a limit", next_step=step, field=name)
+
+    return value
 
 
 def has_backlog_limits(config: Mapping[str, object]) -> bool:
