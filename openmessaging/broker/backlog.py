@@ -9,7 +9,7 @@ Each queue or namespace with a limit has a `Gauge`. Those without one pay nothin
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from openmessaging.broker.books import holes_from
@@ -261,32 +261,32 @@ def _configure(state: State, name: str, config: dict[str, Any]) -> Gauge | None:
     return gauge
 
 
-def check_room(state: State, contents: Contents, name: str, messages: int, source: Queue | None = None) -> None:
+def check_room(state: State, contents: Contents, name: str, messages: int, exempt: Sequence[Gauge] = ()) -> None:
     """Refuse new messages for a queue that is full, or whose namespace is. The queue need not exist yet.
 
-    `source` is the queue that the messages leave as they enter this one. Its limits do not apply, or a full namespace
-    could never drain through a route.
+    `exempt` are the limits that count the messages from which these are made. They do not apply, or a full namespace
+    could never drain through a route or a window job.
 
     Raises `Code.STORAGE_SERVICE_BUSY` with `ErrorKind.QUEUE_FULL`.
     """
-    for gauge in _gauges_for(state, name, source):
+    for gauge in _gauges_for(state, name, exempt):
         if gauge.is_full(contents):
             gauge.refused += messages
             raise gauge.refusal()
 
 
-def room_for(state: State, contents: Contents, names: Iterable[str], wanted: int, source: Queue | None = None) -> int:
+def room_for(state: State, contents: Contents, names: Iterable[str], wanted: int, exempt: Sequence[Gauge] = ()) -> int:
     """Return how many of the `wanted` messages the broker may move to each of some queues. Raises as `check_room`."""
     for name in names:
-        check_room(state, contents, name, 0, source)
-        for gauge in _gauges_for(state, name, source):
+        check_room(state, contents, name, 0, exempt)
+        for gauge in _gauges_for(state, name, exempt):
             if gauge.max_messages is not None:
                 wanted = min(wanted, gauge.max_messages - gauge.messages)
 
     return wanted
 
 
-def _gauges_for(state: State, name: str, source: Queue | None) -> tuple[Gauge, ...]:
+def _gauges_for(state: State, name: str, exempt: Sequence[Gauge]) -> tuple[Gauge, ...]:
     queue = state.queues.get(name)
     if queue is not None:
         gauges = queue.gauges
@@ -294,6 +294,6 @@ def _gauges_for(state: State, name: str, source: Queue | None) -> tuple[Gauge, .
         shared = state.gauges.get(name.partition("://")[0]) if holds_work(name) else None
         gauges = () if shared is None else (shared,)
 
-    if source is None:
+    if not exempt:
         return gauges
-    return tuple(gauge for gauge in gauges if gauge not in source.gauges)
+    return tuple(gauge for gauge in gauges if gauge not in exempt)

@@ -147,10 +147,10 @@ class Engine(State):
 
         return copies
 
-    def check_room(self, queue: str, messages: int, source: Queue | None = None) -> None:
+    def check_room(self, queue: str, messages: int, exempt: Sequence[backlog.Gauge] = ()) -> None:
         """Refuse new work for a full queue: see `backlog.check_room`. Do not call it for what accepted work causes."""
         if self.gauges:
-            backlog.check_room(self, self.contents, queue, messages, source)
+            backlog.check_room(self, self.contents, queue, messages, exempt)
 
     def decide_send(self, now_ms: int, batches: Sequence[OutgoingBatch], *, is_new: bool = True) -> Entry:
         """Give batches their places in one entry, and create their queues on first use.

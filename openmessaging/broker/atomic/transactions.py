@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 
 from openmessaging.broker.atomic.idempotent import Place
+from openmessaging.broker.backlog import Gauge
 from openmessaging.broker.draft import Draft
 from openmessaging.broker.entry import Entry, OpenProducer, RecordDeduplication, Settle
 from openmessaging.broker.group import held_ranges
@@ -20,6 +21,7 @@ from openmessaging.broker.state import State
 from openmessaging.model.batch import PRODUCER_BITS, parse_header
 from openmessaging.model.driver.routing import RouteResult
 from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.model.formats import window_checkpoint
 from openmessaging.model.spi import OutgoingBatch
 
 if TYPE_CHECKING:
@@ -54,8 +56,8 @@ def commit(
 ) -> Decision:
     """Place the batches and settle the messages, ignoring duplicates of either.
 
-    A full queue never keeps a consumer in its own namespace from settling. A route has to wait for room, and so does a
-    consumer that sends to another namespace, for which its messages are new work.
+    A full queue never keeps a consumer in its own namespace from settling. A route or a window job has to wait for
+    room, and so does a consumer that sends to another namespace, for which its messages are new work.
 
     Raises as `Engine.decide_send` and `passed`; `Code.BAD_PARAMETER` as `Engine.decide_ack`, and for a lease past its
     deadline even before a tick has ended it: a commit must guarantee that no other consumer got the message.
@@ -87,11 +89,22 @@ def commit(
 def _check_room(engine: Engine, batches: Sequence[OutgoingBatch], settled: Sequence[Settled]) -> None:
     groups = [engine.groups[each.group_id] for each in settled if each.group_id in engine.groups]
     draining = {group.queue.namespace for group in groups if not group.is_route}
-    source = next((group.queue for group in groups if group.is_route), None)
+    routed = [gauge for group in groups if group.is_route for gauge in group.queue.gauges]
+    exempt = routed or _released_by_checkpoint(engine, batches)
 
     for outgoing in batches:
         if outgoing.destination.partition("://")[0] not in draining:
-            engine.check_room(outgoing.destination, outgoing.batch.count, source)
+            engine.check_room(outgoing.destination, outgoing.batch.count, exempt)
+
+
+def _released_by_checkpoint(engine: Engine, batches: Sequence[OutgoingBatch]) -> list[Gauge]:
+    """Return the limit of a window job's namespace, if the batches end with the checkpoint that releases its input."""
+    if not batches:
+        return []
+
+    namespace, _, queue = batches[-1].destination.partition("://")
+    is_checkpoint = queue.startswith(window_checkpoint.PREFIX)
+    return [engine.gauges[namespace]] if is_checkpoint and namespace in engine.gauges else []
 
 
 def open_producer(state: State, now_ms: int, name: str, drawn: float) -> Entry:

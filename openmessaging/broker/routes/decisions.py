@@ -131,7 +131,7 @@ def decide_step(engine: Engine, route: StoredRoute, now_ms: int, bound: Bound, m
     """
     group = engine.groups[route.group_id]
     if engine.gauges and group.may_have_more():
-        messages = backlog.room_for(engine, engine.contents, route.definition.targets, messages, group.queue)
+        messages = backlog.room_for(engine, engine.contents, route.definition.targets, messages, group.queue.gauges)
 
     step = _Step(engine, route, now_ms, messages, bound)
     step.run()

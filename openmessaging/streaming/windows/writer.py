@@ -18,7 +18,15 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.batch import attributes_of, encode_own
-from openmessaging.model.errors import Code, OMSDestinationException, OMSUnsupportException, error, unless_exists
+from openmessaging.model.errors import (
+    Code,
+    ErrorKind,
+    OMSDestinationException,
+    OMSRuntimeException,
+    OMSUnsupportException,
+    error,
+    unless_exists,
+)
 from openmessaging.model.formats.window_checkpoint import CHECKPOINT_SETTINGS, FORMATS, Checkpoint, has_exact_windows
 from openmessaging.model.keys import partition_of_key
 from openmessaging.model.message import Record, body_too_large
@@ -127,20 +135,30 @@ class Writer:
             batches += self._packed(self.queue, 0, [Record(body)])
             # If the outcome stays unknown, a heartbeat must not put the older checkpoint after this one.
             held, self.held = self.held, None
-            if self.is_exact:
-                self._offset = max(self._driver.commit(batches, ())[-1].base_offset, self._offset)
-            else:
-                other = self.newest()
-                if other is not None and (other.term, other.owner) > (held.term, self.owner):
-                    raise NoLongerActive
-                for batch in batches:
-                    self._driver.send([batch])
+            try:
+                self._store(batches, held)
+            except OMSRuntimeException as failure:
+                if failure.kind == ErrorKind.QUEUE_FULL:  # The checkpoint was not stored, so the job can say why.
+                    self.held = held
+                raise
+
             if base:
                 base.room -= len(body)
             else:  # without fencing, a displaced process may yet refer to the base before
                 self.needed_from = self._offset if self.is_exact else self._base_offset
                 self._base, self._base_offset = Base(checkpoint, self._offset), self._offset
             self.held, self.written_at = checkpoint, time.monotonic()
+
+    def _store(self, batches: list[OutgoingBatch], held: Checkpoint) -> None:
+        if self.is_exact:
+            self._offset = max(self._driver.commit(batches, ())[-1].base_offset, self._offset)
+            return
+
+        other = self.newest()
+        if other is not None and (other.term, other.owner) > (held.term, self.owner):
+            raise NoLongerActive
+        for batch in batches:
+            self._driver.send([batch])
 
     def repeat(self, **changes: str | None) -> None:
         """Write this process's last checkpoint again, with other values of some fields. Raises as `commit`."""
