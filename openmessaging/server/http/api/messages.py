@@ -34,6 +34,7 @@ BodyForm = Annotated[
     ),
 ]
 _Ignored = Annotated[Any, Meta(description="Ignored, so that a received message can be sent again as it is.")]
+_Int64 = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
 _HEADERS = ("correlationId", "delayTime", "expireTime", "priority", "partition", "qos", "traceId")
 
 
@@ -57,7 +58,7 @@ class NewMessage(msgspec.Struct, rename="camel", forbid_unknown_fields=True, omi
     """Milliseconds by which delivery is delayed."""
     expire_time: int | None = None
     """When the message is dropped if it is still undelivered, in milliseconds since the epoch."""
-    priority: int | None = None
+    priority: _Int64 | None = None
     """The priority, from 1 (lowest) to 10 (highest). Any other number is ignored."""
     partition: Annotated[int, Meta(ge=0)] | None = None
     """The partition to store it in. It is ignored if `offset` is present, as in a received message."""
