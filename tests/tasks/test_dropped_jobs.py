@@ -113,6 +113,25 @@ async def test_a_worker_cancels_the_step_after_a_dropped_job_and_says_why(press,
     assert f"the workflow {handle.id} is cancelled, because the job that it waits for was dropped" in caplog.text
 
 
+async def test_the_search_for_stranded_steps_gets_past_healthy_workflows(press, prompt_reviews, monkeypatch):
+    monkeypatch.setattr("openmessaging.tasks.worker.upkeep._LISTED", 3)
+    monkeypatch.setattr("openmessaging.tasks.worker.upkeep._ROUNDS_BETWEEN_SEARCHES", 0)
+
+    async def states_after_rounds(control):
+        upkeep = Upkeep(control, 0)
+        for _ in range(5):
+            await upkeep.do_round()
+        return [(await control.access.get(control.access.home, each.id)).record.state for each in handles]
+
+    await start_once(press)
+    async with press.app.sending():
+        handles = [await press.page.step(0).then(press.wrap).aenqueue()]
+        await drop(press, "seek")
+        handles += [await press.page.step(number).then(press.wrap).aenqueue() for number in range(1, 5)]
+
+        assert await press.on_control(press.queue, states_after_rounds) == ["cancelled", *["waiting"] * 4]
+
+
 async def test_a_worker_ends_a_workflow_whose_job_was_dropped(tmp_path, prompt_reviews):
     press = Press(oms.App(tmp_path))
     await start_once(press)

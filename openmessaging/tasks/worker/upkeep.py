@@ -72,6 +72,15 @@ class Upkeep:
 
         PostgreSQL and Redis leave no watch when they drop a job, so nothing else would end the steps after it.
         """
+        has_found_any = False
+        for step in await self._next_steps():
+            with self._unless_forbidden():
+                has_found_any |= await self._control.review.check_step(self._queue, step)
+
+        return has_found_any
+
+    async def _next_steps(self) -> list[JobRow]:
+        """List pending steps, one for each workflow. After the oldest waiting job, this begins with the newest."""
         wanted = JobFilter(JobState.WAITING, limit=_LISTED, before=self._listed_until)
         page = await self._control.access.store.page(self._queue, wanted)
 
@@ -81,17 +90,11 @@ class Upkeep:
             if workflow := _workflow_to_check(row):
                 steps[workflow] = row
             if len(steps) == _SAMPLE:
-                break
-        else:
-            if not page.more:
-                self._listed_until = ""
+                return list(steps.values())
 
-        has_found_any = False
-        for step in steps.values():
-            with self._unless_forbidden():
-                has_found_any |= await self._control.review.check_step(self._queue, step)
-
-        return has_found_any
+        if not page.more:
+            self._listed_until = ""
+        return list(steps.values())
 
     async def _follow_up_watches(self) -> None:
         watches = await self._watches_after(self._oldest)
