@@ -8,6 +8,7 @@ import pytest
 import openmessaging as oms
 from openmessaging.jobs import group
 from openmessaging.model.jobs.workflow_record import WATCHED
+from openmessaging.tasks.store.emulated.lookup import JobLookup
 from openmessaging.tasks.worker.upkeep import Upkeep
 from tests.tasks.test_workflow_purges import prompt_reviews as prompt_reviews
 from tests.tasks.test_workflows import Press, counts, state_of
@@ -130,6 +131,20 @@ async def test_the_search_for_stranded_steps_gets_past_healthy_workflows(press, 
         handles += [await press.page.step(number).then(press.wrap).aenqueue() for number in range(1, 5)]
 
         assert await press.on_control(press.queue, states_after_rounds) == ["cancelled", *["waiting"] * 4]
+
+
+async def test_the_search_reads_no_backlog_of_a_second_group(press, new_app, prompt_reviews, monkeypatch):
+    second = Press(new_app(group="second"), press.queue)
+    await start_once(press)
+    await start_once(second)
+
+    async with second.app.sending():
+        handle = await second.page.step(1).then(second.wrap).aenqueue()
+        with monkeypatch.context() as patch:
+            patch.delattr(JobLookup, "find")
+            await second.upkeep()
+
+        assert await state_of(handle, 0) == "waiting"
 
 
 async def test_a_worker_ends_a_workflow_whose_job_was_dropped(tmp_path, prompt_reviews):

@@ -74,7 +74,7 @@ class JobFilter(msgspec.Struct, frozen=True):
     before: str = ""
     """The cursor of the last job of the previous page."""
     scan: int = SCAN
-    """How many records a store without an index searches."""
+    """How many records a store without an index searches. With 0, it lists nothing."""
 
 
 class JobSubscription(Protocol):

@@ -64,7 +64,7 @@ class Upkeep:
 
         if self._rounds_until_search:
             self._rounds_until_search -= 1
-        elif self._control.access.is_indexed and not await self._cancel_stranded_steps():
+        elif not await self._cancel_stranded_steps():
             self._rounds_until_search = _ROUNDS_BETWEEN_SEARCHES
 
     async def _cancel_stranded_steps(self) -> bool:
@@ -81,7 +81,8 @@ class Upkeep:
 
     async def _next_steps(self) -> list[JobRow]:
         """List pending steps, one for each workflow. After the oldest waiting job, this begins with the newest."""
-        wanted = JobFilter(JobState.WAITING, limit=_LISTED, before=self._listed_until)
+        # Only an index is asked, which a queue's second group lacks on PostgreSQL and Redis too.
+        wanted = JobFilter(JobState.WAITING, limit=_LISTED, before=self._listed_until, scan=0)
         page = await self._control.access.store.page(self._queue, wanted)
 
         steps: dict[str, JobRow] = {}

@@ -283,6 +283,9 @@ class EmulatedJobStore(QueueJobStore):
 
     async def page(self, queue: JobQueue, wanted: JobFilter) -> JobPage:
         """See `JobStore.page`."""
+        if not wanted.scan:
+            return JobPage([], more=True)
+
         return await Scan(self._driver, await self._lookup(queue), wanted).run()
 
     async def count(self, queue: JobQueue) -> list[JobCount]:
