@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from random import SystemRandom
 
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
+from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSSecurityException
 from openmessaging.model.jobs.call import read_call_or_empty
 from openmessaging.model.jobs.types import JobRow, JobState
 from openmessaging.model.jobs.workflow_record import WATCHED, parse_watch
@@ -83,7 +83,10 @@ class Upkeep:
         """List pending steps, one for each workflow. After the oldest waiting job, this begins with the newest."""
         # Only an index is asked, which a queue's second group lacks on PostgreSQL and Redis too.
         wanted = JobFilter(JobState.WAITING, limit=_LISTED, before=self._listed_until, scan=0)
-        page = await self._control.access.store.page(self._queue, wanted)
+        try:
+            page = await self._control.access.store.page(self._queue, wanted)
+        except OMSDestinationException, OMSSecurityException:  # It has had no job yet, or this worker may not list any.
+            return []
 
         steps: dict[str, JobRow] = {}
         for row in page.jobs:
