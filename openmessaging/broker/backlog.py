@@ -264,8 +264,8 @@ def _configure(state: State, name: str, config: dict[str, Any]) -> Gauge | None:
 def check_room(state: State, contents: Contents, name: str, messages: int, exempt: Sequence[Gauge] = ()) -> None:
     """Refuse new messages for a queue that is full, or whose namespace is. The queue need not exist yet.
 
-    `exempt` are the limits that count the messages from which these are made. They do not apply, or a full namespace
-    could never drain through a route or a window job.
+    The limits in `exempt` do not apply. A route or a window job passes those that count its own input, since a full
+    namespace could otherwise never drain.
 
     Raises `Code.STORAGE_SERVICE_BUSY` with `ErrorKind.QUEUE_FULL`.
     """

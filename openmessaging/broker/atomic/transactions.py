@@ -98,7 +98,10 @@ def _check_room(engine: Engine, batches: Sequence[OutgoingBatch], settled: Seque
 
 
 def _released_by_checkpoint(engine: Engine, batches: Sequence[OutgoingBatch]) -> list[Gauge]:
-    """Return the limit of a window job's namespace, if the batches end with the checkpoint that releases its input."""
+    """Return the backlog limits that a transaction may exceed because it saves the progress of a window job.
+
+    The job's input counts towards its namespace until that progress is saved, so the namespace's limit does not apply.
+    """
     if not batches:
         return []
 

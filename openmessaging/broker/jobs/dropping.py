@@ -99,7 +99,10 @@ def stage_locked(runner: Runner, entry: Entry) -> None:
 
 
 def stage_without_steps_locked(runner: Runner, entry: Entry) -> None:
-    """Do as `stage_locked` for an entry that may move or delete a group, if the caller cannot wait for the `steps`."""
+    """Apply a change that may move or delete a consumer group, and record which jobs it drops.
+
+    Everything happens while the caller holds the lock, so only as many jobs are recorded as one log entry may read.
+    """
     _prepare_going_back(runner, entry)
     stage_locked(runner, entry)
 
@@ -125,7 +128,7 @@ def steps(runner: Runner, decide: Decide) -> Iterator[None]:
 
 
 def take_steps(runner: Runner, decide: Decide) -> None:
-    """Run all `steps` on this thread, and let other callers have the lock between them."""
+    """Drop the jobs that a change affects in small batches, and release the store's lock after each batch."""
     pause = GilYield(runner.clock)
     pause.begin()
     deadline = runner.clock.monotonic() + MAX_SECONDS

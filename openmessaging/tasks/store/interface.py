@@ -74,7 +74,7 @@ class JobFilter(msgspec.Struct, frozen=True):
     before: str = ""
     """The cursor of the last job of the previous page."""
     scan: int = SCAN
-    """How many records a store without an index searches. With 0, it lists nothing."""
+    """The most records to read on a system that has no index of jobs. With 0, such a system returns no jobs."""
 
 
 class JobSubscription(Protocol):

@@ -21,10 +21,10 @@ _SAMPLE = 20
 """How many watched workflows a round looks at in turn, besides the oldest ones."""
 
 _LISTED = 200
-"""How many waiting jobs one search for stranded steps lists. It checks up to `_SAMPLE` of their workflows."""
+"""The number of waiting jobs that a worker reads when it searches for workflows that can no longer continue."""
 
 _ROUNDS_BETWEEN_SEARCHES = 20
-"""After a search that has found no stranded step, so many rounds do without one. Some hosts bill each command."""
+"""The number of rounds that skip the search after it has found nothing. Some Redis hosts bill each command."""
 
 _random = SystemRandom().random
 
@@ -40,7 +40,7 @@ class Upkeep:
         """The offset up to which watches were followed up as the oldest. Those that stay get their turns later."""
         self._turn = -1
         self._listed_until = ""
-        """The cursor of the waiting job after which the next search goes on."""
+        """The position in the list of waiting jobs at which the next search continues."""
         self._rounds_until_search = 0
 
     async def run(self) -> None:
@@ -68,9 +68,9 @@ class Upkeep:
             self._rounds_until_search = _ROUNDS_BETWEEN_SEARCHES
 
     async def _cancel_stranded_steps(self) -> bool:
-        """Check the workflows of the next waiting jobs, and return whether any was stranded.
+        """Cancel some workflows that can no longer continue, and return whether there were any.
 
-        PostgreSQL and Redis leave no watch when they drop a job, so nothing else would end the steps after it.
+        When PostgreSQL or Redis drops a job, nothing tells the workers that the steps after it will never start.
         """
         has_found_any = False
         for step in await self._next_steps():
@@ -80,8 +80,8 @@ class Upkeep:
         return has_found_any
 
     async def _next_steps(self) -> list[JobRow]:
-        """List pending steps, one for each workflow. After the oldest waiting job, this begins with the newest."""
-        # Only an index is asked, which a queue's second group lacks on PostgreSQL and Redis too.
+        """Read the next page of waiting jobs, and return one step that has not started for each of their workflows."""
+        # Without an index, listing jobs would read the backlog. That also holds for a queue's second consumer group.
         wanted = JobFilter(JobState.WAITING, limit=_LISTED, before=self._listed_until, scan=0)
         try:
             page = await self._control.access.store.page(self._queue, wanted)
@@ -146,7 +146,7 @@ class Upkeep:
 
 
 def _workflow_to_check(row: JobRow) -> str | None:
-    """Return what identifies the workflow of a listed job, or None unless the job may wait for an earlier step."""
+    """Return a key for the workflow of a job that may be waiting for an earlier step, and None for other jobs."""
     if row.task is not None and not row.call:  # Its call is too large to be listed.
         return row.id
 

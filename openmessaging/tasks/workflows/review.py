@@ -129,7 +129,7 @@ class Review:
     # ---- stranded steps ----------------------------------------------------------------------------------------------
 
     async def cancel_if_stranded(self, workflow_id: str, place: WorkflowPlace) -> bool:
-        """Cancel a workflow's pending steps if nothing is left that could start them. Returns whether it has."""
+        """Cancel a workflow's remaining steps if none of its jobs is queued or running. Returns True if it did."""
         if await self._stranded_step(await self._access.queues_of(place), place.key) is None:
             return False
 
@@ -137,7 +137,7 @@ class Review:
         return True
 
     async def check_step(self, queue: JobQueue, step: JobRow) -> bool:
-        """Do as `cancel_if_stranded` for the workflow of a listed step, unless that is young."""
+        """Cancel the workflow of a step that has waited for a minute and can never start. Returns True if it did."""
         if now_ms() - step.since_ms < _YOUNG_MS:
             return False
 
